@@ -11,7 +11,7 @@ from collections.abc import Callable
 from tiercast import errors
 from tiercast.common import clock, limits, redaction, settings
 from tiercast_core import names
-from tiercast_core.host import disk, lock
+from tiercast_core.host import disk, file_status, lock
 from tiercast_core.propagation.protocol import messages, objects, wire
 from tiercast_core.trust import authority
 
@@ -49,7 +49,7 @@ def request(layout: settings.ServerDirectoryLayout, verb: str, data: bytes = b""
     server, `UnreachableError` if the agent does not respond, and `RefusedError` or `NotAllowedError` if it
     rejects the request.
     """
-    if not layout.identity.is_dir():
+    if not file_status.is_dir(layout.identity):
         hint = "pass the server's directory with --dir"
         raise errors.NotFoundError(f"no server found in {layout.root}", hint=hint)
     identity = authority.Identity.load(disk.DirectoryDisk(layout.root))

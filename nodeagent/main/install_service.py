@@ -20,7 +20,7 @@ from nodeagent.supervision import control_group
 from tiercast import errors
 from tiercast.common import atomic_file, settings
 from tiercast_core.artifacts import release
-from tiercast_core.host import lock
+from tiercast_core.host import file_status, lock
 
 SYSTEMCTL_S = 400.0  # longer than the unit's TimeoutStartSec
 
@@ -92,7 +92,7 @@ def install(machine: Systemd, wanted: InstallOptions, user: str | None) -> Itera
     `UsageError` or `RefusedError` if the unit cannot be installed as requested.
     """
     root, path = wanted.layout.root, machine.units / wanted.name
-    if not wanted.layout.identity.is_dir():
+    if not file_status.is_dir(wanted.layout.identity):
         hint = "create a server with `tiercast server init` or `tiercast server join`, or pass its directory with --dir"
         raise errors.NotFoundError(f"no server found in {root}", hint=hint)
     has_launcher = release.running_folder() is not None
@@ -254,14 +254,16 @@ def _foreign_unit_error(path: pathlib.Path) -> errors.InUseError:
 def _server_directory(path: pathlib.Path) -> str | None:
     """Return the server directory that a unit file refers to, or None if Tiercast did not write the unit."""
     try:
-        return None if path.is_symlink() else systemd_unit.server_directory(path.read_text(encoding="utf-8"))
+        return None if file_status.is_symlink(path) else systemd_unit.server_directory(path.read_text(encoding="utf-8"))
     except OSError, UnicodeDecodeError:
         return None
 
 
 def _is_programs_unit(path: pathlib.Path) -> bool:
     try:
-        return not path.is_symlink() and systemd_unit.is_companion_unit_text(path.read_text(encoding="utf-8"))
+        return not file_status.is_symlink(path) and systemd_unit.is_companion_unit_text(
+            path.read_text(encoding="utf-8")
+        )
     except OSError, UnicodeDecodeError:
         return False
 

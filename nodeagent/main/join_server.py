@@ -19,7 +19,7 @@ from tiercast import errors
 from tiercast.common import backoff, limits, redaction, settings, wording
 from tiercast.connection import http_proxy
 from tiercast_core import effects, names
-from tiercast_core.host import disk, proxy_setting, staging
+from tiercast_core.host import disk, file_status, proxy_setting, staging
 from tiercast_core.propagation import mirror
 from tiercast_core.propagation.protocol import join_messages, objects
 from tiercast_core.trust import authority, certificates, join_lines, signing
@@ -121,10 +121,10 @@ def _earlier_result(layout: settings.ServerDirectoryLayout, line: join_lines.Joi
 
     Raises `InUseError` if the directory contains another server or unrelated files.
     """
-    if not layout.root.exists():
+    if not file_status.exists(layout.root):
         return None
     hint = "choose another directory with --dir, or remove this one if you are sure that it is not needed"
-    if not layout.root.is_dir():
+    if not file_status.is_dir(layout.root):
         raise errors.InUseError(f"{layout.root} is not a directory", hint=hint)
     leave_system.check_no_unfinished_leave(layout)
     root = disk.DirectoryDisk(layout.root)

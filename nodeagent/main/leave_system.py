@@ -25,7 +25,7 @@ from tiercast.common import clock, limits, redaction, settings, wording
 from tiercast_core import names
 from tiercast_core.artifacts import store
 from tiercast_core.hop import claims
-from tiercast_core.host import disk, lock, machine_record, safe_files, staging
+from tiercast_core.host import disk, file_status, lock, machine_record, safe_files, staging
 from tiercast_core.propagation.parent import authorization, requests
 from tiercast_core.propagation.protocol import join_messages
 from tiercast_core.trust import authority, join_lines
@@ -86,7 +86,7 @@ def saved_response(layout: settings.ServerDirectoryLayout) -> join_messages.Leav
     """Return the coordinator's saved response if an earlier `tiercast server leave` was interrupted, and otherwise
     None. Raises `DamagedError` if the saved response cannot be read.
     """
-    data = disk.DirectoryDisk(layout.root).read(LEFT_FILE) if layout.identity.is_dir() else None
+    data = disk.DirectoryDisk(layout.root).read(LEFT_FILE) if file_status.is_dir(layout.identity) else None
     if data is None:
         return None
     try:
@@ -184,7 +184,7 @@ def _delete_server_files(layout: settings.ServerDirectoryLayout) -> None:
 
 def remove_path(place: pathlib.Path) -> None:
     """Delete a file or a folder, if it exists, without following links. Raises `OSError` on failure."""
-    if place.is_dir() and not place.is_symlink():
+    if file_status.is_dir(place) and not file_status.is_symlink(place):
         if os.getuid() != 0:
             store.make_folders_writable(place)  # the folders of artifacts are read-only
         safe_files.remove_tree(place, place.parent)
@@ -198,7 +198,7 @@ def remaining_paths(layout: settings.ServerDirectoryLayout) -> list[pathlib.Path
 
 
 def _identity(layout: settings.ServerDirectoryLayout) -> authority.Identity:
-    if not layout.identity.is_dir():
+    if not file_status.is_dir(layout.identity):
         raise errors.NotFoundError(f"no server found in {layout.root}", hint="pass the server's directory with --dir")
     return authority.Identity.load(disk.DirectoryDisk(layout.root))
 

@@ -25,7 +25,7 @@ from nodeagent.supervision import memory_directory
 from tiercast import errors
 from tiercast.common import settings, wording
 from tiercast_core.artifacts import release
-from tiercast_core.host import lock, procfs
+from tiercast_core.host import file_status, lock, procfs
 
 SERVER = (
     *leave_system.DELETED,
@@ -83,12 +83,14 @@ def plan(
     if units:
         install_service.check_rights(machine)
     for folder in (layout.root, prefix):
-        if folder is not None and folder.exists() and not os.access(folder, os.W_OK | os.X_OK):
+        if folder is not None and file_status.exists(folder) and not os.access(folder, os.W_OK | os.X_OK):
             raise errors.NotAllowedError(f"this user may not change {folder}", hint="run the command with sudo")
-    has_server = (layout.identity / "server.pem").is_file() or (layout.root / lock.FILE).is_file()
+    has_server = file_status.is_file(layout.identity / "server.pem") or file_status.is_file(layout.root / lock.FILE)
     if not (has_server or units or (prefix and not others)):
         raise errors.NotFoundError(f"no server found in {layout.root}", hint="pass the server's directory with --dir")
-    is_coordinator = has_server and (layout.store.exists() or (layout.identity / "authority").exists())
+    is_coordinator = has_server and (
+        file_status.exists(layout.store) or file_status.exists(layout.identity / "authority")
+    )
     patterns = (*DATA, *SERVER) if delete_data else () if is_coordinator else SERVER
     return Plan(layout, units, has_server, patterns if has_server else (), prefix, others)
 
@@ -110,7 +112,7 @@ def describe(wanted: Plan) -> list[str]:
         layout.store: "the coordinator's store, with all revisions, secrets and keys",
     }
     for path, text in contents.items():
-        if wanted.has_server and path.exists():
+        if wanted.has_server and file_status.exists(path):
             lines.append(f"{'DELETE' if path in deleted else 'keep':<9}{text} in {path}")
     if wanted.prefix is not None and not wanted.other_units:
         lines.append(f"delete   the installation in {wanted.prefix}")
@@ -176,7 +178,7 @@ def _delete_installation(prefix: pathlib.Path, report: Callable[[str], None]) ->
         )
     command = prefix / "bin" / "tiercast"
     for link in filter(None, (install.LINK, shutil.which("tiercast"))):
-        if (path := pathlib.Path(link)).is_symlink() and path.resolve() == command.resolve():
+        if file_status.is_symlink(path := pathlib.Path(link)) and path.resolve() == command.resolve():
             path.unlink()
     for path in (*_existing(prefix, (*INSTALLATION, "lib/tiercast")), command):
         leave_system.remove_path(path)

@@ -25,7 +25,7 @@ from tiercast import errors
 from tiercast.common import clock, redaction, settings, wording
 from tiercast_core import effects, names
 from tiercast_core.hop import credentials, driver, resolver, restore_guard
-from tiercast_core.host import disk, event_loop, lock, logs, proxy_setting, ticks
+from tiercast_core.host import disk, event_loop, file_status, lock, logs, proxy_setting, ticks
 from tiercast_core.propagation.protocol import events, server_status
 from tiercast_core.support import syscalls
 from tiercast_core.trust import authority, certificates, signing
@@ -101,7 +101,7 @@ def save_parent_addresses(layout: settings.ServerDirectoryLayout, places: tuple[
     Raises `UsageError` for an invalid address, and `NotFoundError` if the directory has no server.
     """
     addresses = [join_client.parse_address(text) for text in places]
-    if not layout.identity.is_dir():
+    if not file_status.is_dir(layout.identity):
         raise errors.NotFoundError(
             f"no server found in {layout.root}", hint="create a server with `tiercast server join`"
         )
@@ -117,7 +117,7 @@ def save_parent_addresses(layout: settings.ServerDirectoryLayout, places: tuple[
 def save_proxy_setting(layout: settings.ServerDirectoryLayout, url: str) -> None:
     """Store or remove the server's proxy (`server run --proxy`). Raises `UsageError` for an invalid URL."""
     proxy = proxy_setting.parse(url)
-    if layout.identity.is_dir():  # otherwise, `run` reports that there is no server
+    if file_status.is_dir(layout.identity):  # otherwise, `run` reports that there is no server
         proxy_setting.store(layout.root, proxy)
 
 
@@ -181,7 +181,7 @@ def run(
     Raises `NotFoundError` if the directory has no server, or `InUseError` if its server has left the system.
     Nothing is created in either case. Raises `RefusedError` if the server was restored beside a working coordinator.
     """
-    if not layout.identity.is_dir():
+    if not file_status.is_dir(layout.identity):
         hint = (
             "create a server with `tiercast server init` or `tiercast server join`, or pass the identity file of an "
             "enrolled server with --identity"

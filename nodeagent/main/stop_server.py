@@ -17,7 +17,7 @@ from tiercast import errors
 from tiercast.common import limits, settings, wording
 from tiercast_core.document import topology
 from tiercast_core.hop import ledger
-from tiercast_core.host import disk, event_loop, lock, process_tree
+from tiercast_core.host import disk, event_loop, file_status, lock, process_tree
 from tiercast_core.propagation import site_reader
 
 POLL_INTERVAL_S = 0.05
@@ -59,7 +59,7 @@ def _running(layout: settings.ServerDirectoryLayout) -> dict[str, pathlib.Path]:
 
 
 def _stop_without_agent(layout: settings.ServerDirectoryLayout, report: Callable[[str], None]) -> bool:
-    if layout.run.is_dir():
+    if file_status.is_dir(layout.run):
         with contextlib.suppress(OSError, errors.TiercastError), lock.DirectoryLock(layout.root):
             restart_notice.withdraw(layout)
     if not _running(layout):

@@ -13,7 +13,7 @@ import msgspec
 
 from tiercast.common import atomic_file, redaction
 from tiercast.settings import cache_file
-from tiercast_core.host import logs, safe_files
+from tiercast_core.host import file_status, logs, safe_files
 
 FOLDER = "settings"
 CACHE_VARIABLE = "TIERCAST_SETTINGS_CACHE"
@@ -68,7 +68,9 @@ def remove_withdrawn(
             if path.parent.name == FOLDER:
                 identity = path.name.removesuffix(".new").removesuffix(".json")
                 _remove_values(path, published if identity in identities else ())
-            elif path.is_dir() and (path.name in identities or not path.is_symlink()):  # a rename leaves a link
+            elif file_status.is_dir(path) and (
+                path.name in identities or not file_status.is_symlink(path)
+            ):  # a rename leaves a link
                 _remove_caches(path, published if path.name in identities else ())
         except OSError as error:
             _LOG.warning("cannot delete withdrawn settings", path=str(path), reason=redaction.reason(error))

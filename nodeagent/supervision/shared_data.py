@@ -15,7 +15,7 @@ import pathlib
 from collections.abc import Collection
 
 from nodeagent.supervision import state_links
-from tiercast_core.host import safe_files
+from tiercast_core.host import file_status, safe_files
 
 
 def link_target(path: pathlib.Path) -> pathlib.Path | None:
@@ -68,7 +68,9 @@ def move_shared_files_out(state: pathlib.Path, owner: str, running: Collection[s
         new_owner, *others = sorted(links, key=lambda link: link.parent.name not in running)
         former = _absolute(source)
         others += [path for path in state.parent.glob("nodes/*/*") if link_target(path) == former]
-        if source.is_dir() and not source.is_symlink():  # a folder cannot replace a link in one step
+        if file_status.is_dir(source) and not file_status.is_symlink(
+            source
+        ):  # a folder cannot replace a link in one step
             incoming = source.rename(new_owner.with_name(f"{name}.from-{owner}"))
             new_owner.unlink()
             incoming.rename(new_owner)

@@ -18,6 +18,7 @@ from collections.abc import Mapping
 import msgspec
 
 from tiercast.common import atomic_file
+from tiercast_core.host import file_status
 
 NAMES = ".names"
 _TARGET = re.compile(r"\./([^/]+)/\.")
@@ -58,7 +59,7 @@ def record_names(state: pathlib.Path, roles: Mapping[str, str]) -> None:
                 outdated.unlink()
             if linked_state_name(link := state / role) not in {"", identity}:
                 link.unlink()
-            is_new_name = identity in known or not (state / identity).exists()
+            is_new_name = identity in known or not file_status.exists(state / identity)
             if is_new_name and role not in roles and not os.path.lexists(link):
                 link.symlink_to(f"./{identity}/.")
         if changed:

@@ -12,7 +12,7 @@ import stat
 import time
 from collections.abc import Callable, Collection, Iterator
 
-from tiercast_core.host import descriptors, safe_files
+from tiercast_core.host import descriptors, file_status, safe_files
 from tiercast_core.support import syscalls
 
 _OF_PROGRAMS = frozenset({"nodes", "state", "releases", "published", "lost+found"})
@@ -25,7 +25,12 @@ def kept(root: pathlib.Path, *, is_new: bool = False) -> Iterator[None]:
     `is_new` to the owner of the directory. Raises `OSError` on failure.
     """
     marker = root if is_new else root / "identity"
-    if os.geteuid() != 0 or not marker.is_dir() or (owner := marker.stat()).st_uid == 0 or not os.access(root, os.W_OK):
+    if (
+        os.geteuid() != 0
+        or not file_status.is_dir(marker)
+        or (owner := marker.stat()).st_uid == 0
+        or not os.access(root, os.W_OK)
+    ):
         yield
         return
     with contextlib.ExitStack() as stack:

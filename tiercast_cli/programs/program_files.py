@@ -12,7 +12,7 @@ from tiercast import errors
 from tiercast.api import people
 from tiercast.common import atomic_file
 from tiercast.connection import contexts, known_addresses
-from tiercast_core.host import disk
+from tiercast_core.host import disk, file_status
 lazy from tiercast_core.trust import certificates
 
 KEY, CERTIFICATE, CA, CONTEXTS = "key.pem", "cert.pem", "ca.pem", "contexts.yaml"
@@ -23,7 +23,7 @@ def signing_request(folder: pathlib.Path) -> str:
     """Return a signing request for a directory's first client certificate, and create the private key if necessary.
     Raises `InUseError` if the directory already contains a certificate.
     """
-    if (folder / CERTIFICATE).exists():
+    if file_status.exists(folder / CERTIFICATE):
         raise errors.InUseError(
             f"{folder / CERTIFICATE} already exists",
             hint=(
@@ -65,7 +65,7 @@ def load_context(folder: pathlib.Path) -> contexts.Context:
     `NotFoundError` if there is no context, and `UsageError` if the context cannot be read.
     """
     known = contexts.read(folder / CONTEXTS)
-    if known.current not in known.contexts or not (folder / CERTIFICATE).exists():
+    if known.current not in known.contexts or not file_status.exists(folder / CERTIFICATE):
         raise errors.NotFoundError(
             f"{folder} is incomplete: either {CERTIFICATE} is missing, or {CONTEXTS} has no current context",
             hint=_CREATE_HINT,
@@ -78,6 +78,6 @@ def replace(folder: pathlib.Path, renewed: people.Renewed) -> None:
     because root may renew a certificate for a program that runs as another user, or reads it through a group.
     """
     for name, text in ((CA, renewed.ca_pem), (CERTIFICATE, renewed.certificate_pem)):
-        old = (folder / (name if (folder / name).exists() else CERTIFICATE)).stat()
+        old = (folder / (name if file_status.exists(folder / name) else CERTIFICATE)).stat()
         owner, mode = (old.st_uid, old.st_gid), old.st_mode & 0o777
         atomic_file.replace(folder, name, text.encode(), durable=True, mode=mode, owner=owner)

@@ -18,6 +18,7 @@ from tiercast_cli.console import artifact_transfer, completion, exits, options, 
 from tiercast_cli.console.output import artifact_text, printing
 from tiercast_core.artifacts import archives, byte_code, content, manifest, sources, store
 from tiercast_core.document import artifact_references
+from tiercast_core.host import file_status
 
 PATH = artifact_transfer.PATH
 _ARCHIVES = (".tar", ".tgz", ".tar.gz", ".tar.bz2", ".tar.xz", ".tar.zst", ".zip", ".whl")
@@ -85,7 +86,7 @@ def put(path: pathlib.Path, name: str, form: str, *, unpack: bool) -> int:
         raise _file_error("read", path, error) from error
     stored = answer.as_(artifacts.Stored)
     assert stored.artifact is not None
-    if not unpack and path.name.endswith(_ARCHIVES) and path.is_file():
+    if not unpack and path.name.endswith(_ARCHIVES) and file_status.is_file(path):
         console.message("note: the archive is stored as one file; use --unpack to store its contents")
     if private := next((entry for entry in source.entries if not entry.mode & stat.S_IROTH), None):
         console.message(
@@ -180,7 +181,7 @@ def get(name: str, folder: pathlib.Path) -> int:
     console = session.current()
     client = console.client()
     try:
-        if os.path.lexists(folder) and (not folder.is_dir() or any(folder.iterdir())):
+        if os.path.lexists(folder) and (not file_status.is_dir(folder) or any(folder.iterdir())):
             raise errors.UsageError(f"{folder} exists and is not an empty folder", hint="choose another folder")
         folder.absolute().parent.mkdir(parents=True, exist_ok=True)
         summary = _download_and_unpack(console, client, name, folder)
@@ -198,7 +199,7 @@ def _download_and_unpack(
     system, so that a failure leaves no partial files behind.
     """
     scratch = pathlib.Path(
-        tempfile.mkdtemp(prefix=".tiercast-", dir=folder if folder.is_dir() else folder.absolute().parent)
+        tempfile.mkdtemp(prefix=".tiercast-", dir=folder if file_status.is_dir(folder) else folder.absolute().parent)
     )
     try:
         digest = artifact_transfer.download(console, client, name, scratch / "pack")

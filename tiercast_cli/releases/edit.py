@@ -20,6 +20,7 @@ from tiercast_cli.releases.text_editor import EditedFiles
 from tiercast_core import names
 from tiercast_core.document import equivalence, model
 from tiercast_core.document.reading import omitted_servers
+from tiercast_core.host import file_status
 
 IMMEDIATE_EXIT_S = 3.0  # the launcher of a graphical editor returns within this time
 UNATTENDED_ATTEMPTS = 10  # without a terminal, the editor may be a script that never gives up
@@ -59,7 +60,7 @@ def edit(**given: Any) -> int:  # noqa: ANN401 click's options, each typed where
     except errors.TiercastError, KeyboardInterrupt:
         if not texts.has_changes:
             texts.remove()
-        elif texts.folder.exists():
+        elif file_status.exists(texts.folder):
             console.message(f"your text is saved in {texts.folder}")
         raise
 

@@ -17,7 +17,7 @@ from tiercast.api import forecast
 from tiercast.common import decoding, limits, redaction
 from tiercast_cli.console import sources
 from tiercast_core import names
-from tiercast_core.host import disk
+from tiercast_core.host import disk, file_status
 from tiercast_core.support import format_number
 
 FORMAT = 1
@@ -95,7 +95,7 @@ def write(path: str, plan: SavedPlan) -> None:
     values. Raises `UsageError` if the file cannot be written.
     """
     place = pathlib.Path(path).absolute()
-    if not place.parent.is_dir():
+    if not file_status.is_dir(place.parent):
         raise errors.UsageError(f"there is no directory {place.parent}", hint="choose another path")
     try:
         disk.DirectoryDisk(place.parent).write(place.name, msgspec.json.encode(plan) + b"\n")

@@ -18,6 +18,7 @@ from tiercast_cli.console import artifact_transfer, command_group, exits, option
 from tiercast_cli.console.output import condition_text, plan_text, printing
 from tiercast_cli.releases import change, review, rollout, rollout_options
 from tiercast_core.artifacts import archives, release
+from tiercast_core.host import file_status
 
 PATH = f"{api_client.CFG}/upgrade"
 HEAD = ("SERVER", "STATE", "SITE", "VERSION", "OLD WORKERS", "DETAIL")
@@ -115,7 +116,7 @@ def _upload(console: session.Session, client: api_client.Client, path: pathlib.P
             scratch, bar = pathlib.Path(folder), artifact_transfer.Bar(console, "reading")
             source, description = (
                 release.load_from_folder(path)
-                if path.is_dir()
+                if file_status.is_dir(path)
                 else release.load_from_archive(archives.unpack(path, scratch, bar))
             )
             answer = artifact_transfer.upload(console, client, source, description.name, scratch / "pack")

@@ -18,6 +18,7 @@ from tiercast.common import redaction
 from tiercast.connection import api_client
 from tiercast_cli.console import exits, options, session, yes_option
 from tiercast_core import names
+from tiercast_core.host import file_status
 lazy from tiercast_core.host import disk
 lazy from tiercast_core.trust import authority, certificates
 
@@ -77,7 +78,7 @@ def write_identity(
     """Enrol a server, and write its identity to a new private file. `wrap` turns the identity into the
     file's content.
     """
-    if output.exists():
+    if file_status.exists(output):
         raise errors.InUseError(
             f"{output} already exists",
             hint="choose another file name, because an identity file is never overwritten",

@@ -14,7 +14,7 @@ from collections.abc import Iterator
 
 from tiercast import errors
 from tiercast.common import wording
-from tiercast_core.host import disk
+from tiercast_core.host import disk, file_status
 
 FOUND = frozenset({"lost+found"})
 """The entries that a newly created file system has in its root directory. A directory with only these entries
@@ -28,9 +28,9 @@ _STAGE = ".unfinished"
 def require_empty_directory(root: pathlib.Path) -> None:
     """Raise `InUseError` if the directory is not empty, or `OSError` if it cannot be read."""
     hint = "specify another directory with --dir, or remove this one if you are sure that it is not needed"
-    if root.exists() and not root.is_dir():
+    if file_status.exists(root) and not file_status.is_dir(root):
         raise errors.InUseError(f"{root} is not a directory", hint=hint)
-    entries = {path.name for path in root.iterdir()} if root.exists() else set()
+    entries = {path.name for path in root.iterdir()} if file_status.exists(root) else set()
     if unexpected := sorted(entries - FOUND - _leftovers(root)):
         raise errors.InUseError(f"{root} is not empty: it contains {wording.listing(unexpected)}", hint=hint)
 
@@ -44,7 +44,7 @@ def stage_files(root: pathlib.Path) -> Iterator[disk.DirectoryDisk]:
     `root` cannot be written.
     """
     require_empty_directory(root)
-    existed = root.exists()
+    existed = file_status.exists(root)
     _clear(root)
     try:
         yield disk.DirectoryDisk(root / _STAGE)
@@ -68,9 +68,9 @@ def _leftovers(root: pathlib.Path) -> set[str]:
     """Return the names of the files in `root` that are left over from a crash during server creation. None of these
     files is in use, because the server has no identity yet.
     """
-    if not (root / _STAGE).is_dir():
+    if not file_status.is_dir(root / _STAGE):
         return set()
-    unmoved = (root / _STAGE / ENTRIES[-1]).exists() and not (root / ENTRIES[-1]).exists()
+    unmoved = file_status.exists(root / _STAGE / ENTRIES[-1]) and not file_status.exists(root / ENTRIES[-1])
     return {_STAGE, *(ENTRIES if unmoved else ())}
 
 
@@ -81,7 +81,7 @@ def _move_staged_into_root(root: pathlib.Path) -> None:
             os.fchmod(directory, 0o700)
         for name in ENTRIES:
             os.fsync(directory)
-            if (stage / name).exists():
+            if file_status.exists(stage / name):
                 (stage / name).rename(root / name)
         os.fsync(directory)
         shutil.rmtree(stage)
@@ -97,7 +97,7 @@ def _clear(root: pathlib.Path) -> None:
     """
     for name in (*reversed(ENTRIES), _STAGE):
         path = root / name
-        if path.is_dir():
+        if file_status.is_dir(path):
             shutil.rmtree(path, ignore_errors=True)
         else:
             path.unlink(missing_ok=True)

@@ -25,7 +25,7 @@ from tiercast import errors
 from tiercast_core import effects, names
 from tiercast_core.document import expansion, model, topology
 from tiercast_core.hop import ledger, restore_guard
-from tiercast_core.host import disk, lock
+from tiercast_core.host import disk, file_status, lock
 from tiercast_core.propagation import mirror, signed_revision
 from tiercast_core.propagation.protocol import objects
 from tiercast_core.trust import authority, certificates, sealing, signing
@@ -76,7 +76,7 @@ def adopt(ground: handover.StoreEnv, result: recovery.SearchResult, into: access
 def _had_another_store(env: handover.StoreEnv, local_state: server_state.ServerState, into: access.Access) -> bool:
     """Return whether this server's coordinator has so far used a store other than the one in the etcd `into`."""
     former = engine.load_etcd_settings(local_state.root)
-    return env.layout.store.exists() if former is None else former.address != into.address
+    return file_status.exists(env.layout.store) if former is None else former.address != into.address
 
 
 def _create_raft_store(
@@ -97,7 +97,7 @@ def _create_raft_store(
 
 def _move_raft_files_aside(env: handover.StoreEnv) -> str:
     """Move the files of the built-in Raft store aside, if there are any. Return a note that says where they are."""
-    if not env.layout.store.exists():
+    if not file_status.exists(env.layout.store):
         return ""
     aside = env.layout.root / f"{OLD_STORE}{env.random.token(membership.TOKEN_BYTES)}"
     with files.lock_directory(env.layout.store) as store_files:

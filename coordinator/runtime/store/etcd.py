@@ -18,7 +18,7 @@ from coordinator.store.backends.etcd import store as etcd
 from tiercast import errors
 from tiercast.common import clock, limits, settings
 from tiercast_core import names
-from tiercast_core.host import disk
+from tiercast_core.host import disk, file_status
 
 
 class EtcdCommands(inspect.StoreCommands, frozen=True):
@@ -170,7 +170,7 @@ def set_coordinators(
             "an output file is required, because the other servers need that file for `tiercast store join`",
             hint="specify the output file with -o FILE",
         )
-    if output is not None and output.exists():
+    if output is not None and file_status.exists(output):
         raise errors.InUseError(f"{output} already exists", hint="choose a different file name")
 
     async def act(store: etcd.EtcdStore) -> dict[names.ServerName, names.ServerId]:

@@ -16,7 +16,7 @@ from coordinator.store.backends.raft import log
 from coordinator.store.backends.raft.disk import files, journal, recovery, snapshot
 from tiercast import errors
 from tiercast_core import names
-from tiercast_core.host import backup_archive
+from tiercast_core.host import backup_archive, file_status
 
 
 class MemberImage(msgspec.Struct, frozen=True):
@@ -42,7 +42,7 @@ def lock_directory(directory: pathlib.Path) -> Iterator[files.DiskFiles]:
     """Lock the store's directory and yield its files. Raises `NotFoundError` if there is no store, and
     `InUseError` if another process has it open.
     """
-    if not directory.is_dir():
+    if not file_status.is_dir(directory):
         raise errors.NotFoundError(
             f"there is no store in {directory}",
             hint="check --dir; if one of several members has lost its store, run `tiercast store rejoin`",

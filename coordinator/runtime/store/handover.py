@@ -29,7 +29,7 @@ from coordinator.store.backends.raft.disk import journal, recovery, snapshot
 from tiercast import errors
 from tiercast.common import redaction, settings
 from tiercast_core import effects, names
-from tiercast_core.host import disk
+from tiercast_core.host import disk, file_status
 from tiercast_core.propagation import mirror
 from tiercast_core.propagation.protocol import objects
 from tiercast_core.support import format_number
@@ -115,7 +115,11 @@ def hand_over(ground: StoreEnv, wanted: dict[names.ServerName, str], output: pat
     if set(wanted.items()) == _member_names_and_addresses(image):
         yield "done      the store already has these members"
         return
-    if output is not None and output.exists() and not _is_from_interrupted_handover(output, image.state.sealed):
+    if (
+        output is not None
+        and file_status.exists(output)
+        and not _is_from_interrupted_handover(output, image.state.sealed)
+    ):
         raise errors.InUseError(f"{output} already exists", hint="choose a different file name")
     part = ground.layout.root / _PART
     part.unlink(missing_ok=True)
@@ -322,7 +326,7 @@ def _clear_store_directory(env: StoreEnv, cluster: names.ClusterId, member: str)
     directory holds another group that is not sealed.
     """
     member_setup.finish_interrupted_handover(env.layout.store)
-    if not env.layout.store.exists():
+    if not file_status.exists(env.layout.store):
         return True
     with files.lock_directory(env.layout.store) as store_files:
         identity = journal.read_identity(store_files)

@@ -20,7 +20,7 @@ from coordinator.store.backends.raft.disk import journal, recovery, snapshot
 from tiercast import errors
 from tiercast.common import clock, settings, wording
 from tiercast_core import names
-from tiercast_core.host import disk, safe_files
+from tiercast_core.host import disk, file_status, safe_files
 from tiercast_core.trust import authority
 
 MEMBER_BYTES = 8
@@ -178,7 +178,7 @@ def prepare_new_file(file: pathlib.Path) -> None:
     """Prepare to write a new file, by creating its parent directory. Raises `InUseError` if the file already
     exists, and `OSError` if the directory cannot be created.
     """
-    if file.exists():
+    if file_status.exists(file):
         raise errors.InUseError(f"{file} already exists", hint="choose a different file name")
     file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
 
@@ -187,7 +187,7 @@ def store_commands_for(layout: settings.ServerDirectoryLayout) -> StoreCommands:
     """Return the object that runs the `tiercast store` commands for a server's Raft store. Raises `NotFoundError`
     if the directory is not a server directory, and `DamagedError` if the server's identity is corrupt.
     """
-    if not layout.identity.is_dir():
+    if not file_status.is_dir(layout.identity):
         raise errors.NotFoundError(
             f"{layout.root} is not a server directory",
             hint="run this command on a coordinator's machine, and specify the server's directory with --dir",

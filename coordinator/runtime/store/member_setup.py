@@ -25,6 +25,7 @@ from tiercast import errors
 from tiercast.common import limits
 from tiercast_core import effects, names
 from tiercast_core.hop import resolver
+from tiercast_core.host import file_status
 from tiercast_core.trust import signing, tls
 
 WAIT_S = 15.0  # for the process that holds the directory: `store join` releases it once a revision places mic here
@@ -74,7 +75,7 @@ def finish_interrupted_handover(directory: pathlib.Path) -> bool:
     repair, the first server (where `init` ran) would create a new, empty store there.
     """
     next_directory = staging_directory(directory)
-    if directory.exists() or not next_directory.exists():
+    if file_status.exists(directory) or not file_status.exists(next_directory):
         return False
     store_files = files.DiskFiles(next_directory)
     try:

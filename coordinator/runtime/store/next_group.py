@@ -26,6 +26,7 @@ from coordinator.store.backends.raft.disk import journal, recovery
 from tiercast import errors
 from tiercast.common import clock, settings
 from tiercast_core import effects, names
+from tiercast_core.host import file_status
 
 ORDER: Final = "store.order"
 """The file in the server's directory that holds the coordinator's instruction to copy the store to this server."""
@@ -118,7 +119,7 @@ def create_and_install_member(
         if own is not None and _stored_member(layout) == own.member:
             return
         stage_member(layout, cluster, server, ended, random)
-        if layout.store.exists() and _stored_member(layout) not in old_members:
+        if file_status.exists(layout.store) and _stored_member(layout) not in old_members:
             _check_group_sealed(layout, cluster)
         install_member(layout, server, ended)
 
@@ -151,7 +152,7 @@ def install_member(layout: settings.ServerDirectoryLayout, server: names.ServerI
     """
     own = member_on_server(ended.sealed, server)
     assert own is not None, "`make` has checked that this server is a member"
-    if layout.store.exists():
+    if file_status.exists(layout.store):
         aside = _previous_directory(layout, own.member)
         shutil.rmtree(aside, ignore_errors=True)
         member_setup.rename_durably(layout.store, aside)
@@ -208,7 +209,7 @@ def has_staged_replacement(layout: settings.ServerDirectoryLayout, member: str) 
 
     If the replacement's files are incomplete or belong to `member` itself, delete them and return False.
     """
-    if not late_member_directory(layout).exists():
+    if not file_status.exists(late_member_directory(layout)):
         return False
     with files.lock_directory(late_member_directory(layout)) as store_files:
         identity = journal.read_identity(store_files)
@@ -225,7 +226,7 @@ def install_late_member(layout: settings.ServerDirectoryLayout) -> None:
     with files.lock_directory(late_member_directory(layout)) as store_files:
         identity = journal.read_identity(store_files)
     assert identity is not None, "the directory is renamed only after the member is complete"
-    if layout.store.exists():
+    if file_status.exists(layout.store):
         aside = _previous_directory(layout, identity.member)
         shutil.rmtree(aside, ignore_errors=True)
         member_setup.rename_durably(layout.store, aside)
@@ -233,7 +234,7 @@ def install_late_member(layout: settings.ServerDirectoryLayout) -> None:
 
 
 def _stored_member(layout: settings.ServerDirectoryLayout) -> str | None:
-    if not layout.store.exists():
+    if not file_status.exists(layout.store):
         return None
     with files.lock_directory(layout.store) as store_files:
         identity = journal.read_identity(store_files)
@@ -267,7 +268,7 @@ def load_previous_group(
     `member` is this server's member of the new group. Raises `DamagedError` if the files are corrupt.
     """
     directory = _previous_directory(layout, member)
-    if not directory.exists():
+    if not file_status.exists(directory):
         return None
     with files.lock_directory(directory) as store_files:
         if not journal.exists(store_files):  # any attempt to open a missing store leaves an empty directory
@@ -278,7 +279,7 @@ def load_previous_group(
 
 
 def has_previous_group(layout: settings.ServerDirectoryLayout, member: str) -> bool:
-    return _previous_directory(layout, member).exists()
+    return file_status.exists(_previous_directory(layout, member))
 
 
 def remove_previous_group(layout: settings.ServerDirectoryLayout, member: str) -> None:

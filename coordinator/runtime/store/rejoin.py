@@ -22,6 +22,7 @@ from coordinator.store import membership
 from coordinator.store.backends.raft import catching_up
 from coordinator.store.backends.raft.disk import journal
 from tiercast import errors
+from tiercast_core.host import file_status
 
 
 def rejoin(at: handover.StoreEnv) -> Iterator[str]:
@@ -48,7 +49,7 @@ def rejoin(at: handover.StoreEnv) -> Iterator[str]:
     at.staging_directory.mkdir(mode=0o700, parents=True)
     with files.lock_directory(at.staging_directory) as store_files:
         catching_up.recreate_member(store_files, identity, at.random)
-    if at.layout.store.exists():
+    if file_status.exists(at.layout.store):
         aside = at.layout.root / f"store.before-{at.random.token(membership.TOKEN_BYTES)}"
         with files.lock_directory(at.layout.store):
             member_setup.rename_durably(at.layout.store, aside)

@@ -14,8 +14,9 @@ import msgspec
 from nodeagent.roles import process_params
 from nodeagent.roles.programs import interpreters
 from nodeagent.supervision import accounts, child_setup
+from tiercast.common import redaction
 from tiercast_core import effects, role
-from tiercast_core.host import safe_files
+from tiercast_core.host import file_status, safe_files
 
 DEFAULT_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
@@ -47,7 +48,12 @@ _WORKER_USER = User()
 
 def check_directory(directory: pathlib.Path) -> None:
     """Raise `RoleRefusedError` with the code `directory_missing` if a program's working directory does not exist."""
-    if not _is_behind_untrusted_link(directory) and not directory.is_dir():
+    try:
+        is_missing = not _is_behind_untrusted_link(directory) and not file_status.is_dir(directory)
+    except OSError as error:
+        message = f"cannot reach the working directory {directory}: {redaction.reason(error)}"
+        raise role.RoleRefusedError("directory_missing", message) from None
+    if is_missing:
         raise role.RoleRefusedError("directory_missing", f"the working directory {directory} does not exist")
 
 

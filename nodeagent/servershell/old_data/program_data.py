@@ -25,7 +25,7 @@ from nodeagent.supervision import (
     shared_data,
 )
 from tiercast.common import atomic_file, redaction
-from tiercast_core.host import logs, safe_files
+from tiercast_core.host import file_status, logs, safe_files
 
 OWN, FILES = node_folder.OWN, node_folder.FILES
 _RESERVED = frozenset({*OWN, FILES, active_state.FOLDER})
@@ -64,7 +64,9 @@ def _roles_working_in(directory: pathlib.Path) -> list[str]:
     """Return the roles whose programs use a worker process's folder as their working directory. These roles have a
     subdirectory in `files/`. Entries whose names contain a dot are not roles.
     """
-    return sorted(path.name for path in directory.glob(f"{FILES}/*") if path.is_dir() and "." not in path.name)
+    return sorted(
+        path.name for path in directory.glob(f"{FILES}/*") if file_status.is_dir(path) and "." not in path.name
+    )
 
 
 def migrate(directory: pathlib.Path, state: pathlib.Path) -> None:
@@ -122,7 +124,7 @@ def _copy_links_to_roles(directory: pathlib.Path, state: pathlib.Path, roles: li
     """
     for path in filter(node_folder.is_state_link, directory.iterdir()):
         for link in (state / role / path.name for role in roles):
-            if path.exists() and not os.path.lexists(link):
+            if file_status.exists(path) and not os.path.lexists(link):
                 link.symlink_to(path.readlink())
 
 
@@ -139,7 +141,7 @@ def remove_program_links(nodes: pathlib.Path) -> None:
 
 def _is_owned_by_program_user(state_dir: pathlib.Path) -> bool:
     """Return whether a state directory belongs to a program's own user."""
-    return state_dir.is_dir() and safe_files.is_less_privileged(state_dir.stat().st_uid)
+    return file_status.is_dir(state_dir) and safe_files.is_less_privileged(state_dir.stat().st_uid)
 
 
 def _free_name(folder: safe_files.Folder, name: str) -> str:
@@ -172,7 +174,7 @@ def _move_files(directory: pathlib.Path, state: pathlib.Path, role: str) -> None
             if path.name in former and file_records.digest(target, path.name) == former[path.name]:
                 target.remove(path.name)  # Tiercast wrote it
             _move(path, target)
-        if (aside := source.with_name(f"{role}.aside")).is_dir():
+        if file_status.is_dir(aside := source.with_name(f"{role}.aside")):
             _move(aside, parent)
         source.with_name(record).unlink(missing_ok=True)
         source.rmdir()

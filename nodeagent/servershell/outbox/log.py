@@ -27,7 +27,7 @@ from nodeagent.servershell.outbox import files, sent_ids
 from tiercast.api import backlog
 from tiercast.common import limits
 from tiercast_core import effects
-from tiercast_core.host import disk, logs
+from tiercast_core.host import disk, file_status, logs
 from tiercast_core.propagation.outbox import messages, records, sending
 
 FILE_BYTES, FILE_ENTRIES = 1024 * 1024, 2000
@@ -166,7 +166,7 @@ class Log:
             data = self._disk.read(path.name)
             entries, is_damaged = records.decode(file.first.run, (data or b"")[: file.size_bytes])
             file.is_damaged |= is_damaged or len(entries) < file.entries
-            if file.is_damaged and not path.with_suffix(DAMAGED).exists():
+            if file.is_damaged and not file_status.exists(path.with_suffix(DAMAGED)):
                 _LOG.error("outbox entries are damaged and cannot be delivered", file=str(path))
                 with contextlib.suppress(OSError):  # the intact entries must be delivered even on a full disk
                     self._disk.write(path.name + DAMAGED, data or b"")

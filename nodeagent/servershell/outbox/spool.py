@@ -16,7 +16,7 @@ from tiercast import errors
 from tiercast.common import limits, redaction, units
 from tiercast_core import effects
 from tiercast_core.document import upward_keys
-from tiercast_core.host import disk, logs
+from tiercast_core.host import disk, file_status, logs
 from tiercast_core.propagation.outbox import messages, sending
 from tiercast_core.support import disk_thread
 
@@ -151,7 +151,7 @@ class Spool:
 
     async def load(self) -> None:
         """Read the directory, if it exists and has not been read yet. Raises the errors of `run_file_operation`."""
-        if not self._is_loaded and self._root.exists():
+        if not self._is_loaded and file_status.exists(self._root):
             await self.run_file_operation(lambda: None)
 
     def _load(self) -> None:

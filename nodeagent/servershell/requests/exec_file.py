@@ -17,7 +17,7 @@ import anyio.to_thread
 from tiercast import errors
 from tiercast.api import exec_messages
 from tiercast.common import redaction, wording
-from tiercast_core.host import safe_files
+from tiercast_core.host import file_status, safe_files
 
 DIGEST_BYTES = 1024 * 1024
 
@@ -29,8 +29,8 @@ def open_within(directory: pathlib.Path, path: str) -> int:
         target = pathlib.Path(os.path.realpath(root / path))
         if not target.is_relative_to(root):
             raise errors.RefusedError(f"{path[:200]!r} leads out of the role's state directory")
-        is_directory = target.is_dir()
-        if not (is_directory or target.parent.is_dir()):
+        is_directory = file_status.is_dir(target)
+        if not (is_directory or file_status.is_dir(target.parent)):
             raise NotADirectoryError  # noqa: TRY301 reported like a missing file
         with safe_files.open_folder(
             target if is_directory else target.parent, root, safe_files.SymlinkPolicy.NONE

@@ -34,7 +34,7 @@ from tiercast.api import exec_messages
 from tiercast.common import clock, limits, settings
 from tiercast_core import effects, role
 from tiercast_core.document import exec_policy, model, topology
-from tiercast_core.host import logs, machine_addresses
+from tiercast_core.host import file_status, logs, machine_addresses
 from tiercast_core.propagation import operations, site_reader
 from tiercast_core.propagation.protocol import exec_orders
 from tiercast_core.support import dns_names
@@ -125,7 +125,7 @@ class ExecRequests:
 
     async def run(self) -> None:
         """End the commands that an earlier agent has left, and then run the sessions until cancelled."""
-        if self._directory.exists() or (self._layout.root / UPLOADS).exists():
+        if file_status.exists(self._directory) or file_status.exists(self._layout.root / UPLOADS):
             await anyio.to_thread.run_sync(self._clean_up)
         async with anyio.create_task_group() as self._tasks:
             await anyio.sleep_forever()

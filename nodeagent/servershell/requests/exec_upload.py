@@ -26,7 +26,7 @@ from tiercast import errors
 from tiercast.api import exec_messages
 from tiercast.common import redaction
 from tiercast_core.artifacts import store
-from tiercast_core.host import safe_files
+from tiercast_core.host import file_status, safe_files
 from tiercast_core.propagation.protocol import exec_orders
 
 KEPT_S = 7 * 24 * 3600.0  # a site may be offline for days in the middle of an upload
@@ -47,7 +47,7 @@ def _resolve_destination(directory: pathlib.Path, order: exec_orders.Put) -> tup
     """Return the real state directory, and the path of the destination within it. Raises `RefusedError`."""
     try:
         root = pathlib.Path(os.path.realpath(directory))
-        is_directory = order.path.endswith("/") or (root / order.path).is_dir()
+        is_directory = order.path.endswith("/") or file_status.is_dir(root / order.path)
         target = pathlib.Path(os.path.realpath(root / order.path / (order.name if is_directory else "")))
     except ValueError, RecursionError:
         raise errors.RefusedError("the path cannot be resolved") from None
@@ -55,13 +55,17 @@ def _resolve_destination(directory: pathlib.Path, order: exec_orders.Put) -> tup
         raise errors.RefusedError(f"{order.path[:200]!r} leads out of the role's state directory")
     if target.is_relative_to(root / OWN_FOLDER):
         raise errors.RefusedError(f"Tiercast manages the directory {OWN_FOLDER}; change its files in the document")
-    if target.exists() and not target.is_file():
+    if file_status.exists(target) and not file_status.is_file(target):
         raise errors.RefusedError(f"the destination {order.path[:200]!r} is not a regular file")
-    if not root.is_dir():
+    if not file_status.is_dir(root):
         raise errors.NotFoundError("the role has no state directory yet")
     if not (
-        target.parent.is_dir()
-        or (order.path.endswith("/") and target.parent.parent.is_dir() and not target.parent.exists())
+        file_status.is_dir(target.parent)
+        or (
+            order.path.endswith("/")
+            and file_status.is_dir(target.parent.parent)
+            and not file_status.exists(target.parent)
+        )
     ):
         raise errors.NotFoundError("there is no such directory in the role's state directory")
     return root, target.relative_to(root)
@@ -145,7 +149,7 @@ class Upload(exec_stream.Stream):
         """Check the destination, and open the data of earlier sessions. Raises `TiercastError` or `OSError`."""
         root, _ = _resolve_destination(self._directory, self._order)
         self.partial.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        if self.partial.exists() and self.partial.stat().st_size <= self._order.size_bytes:
+        if file_status.exists(self.partial) and self.partial.stat().st_size <= self._order.size_bytes:
             self._accepted = self.partial.stat().st_size
         for place in (self.partial.parent, root):
             store.check_space(place, self._order.size_bytes - self._accepted)

@@ -17,6 +17,7 @@ from tiercast.api import program_messages
 from tiercast.common import settings
 from tiercast_core import names
 from tiercast_core.document import references
+from tiercast_core.host import file_status
 from tiercast_core.propagation import operations
 
 POLL_INTERVAL_S = 0.25  # how late a new line is seen by one who waits for it
@@ -61,7 +62,7 @@ class ProgramRequests:
         if not _NAME.fullmatch(role):
             return None
         role_log = self._logs / f"{role}.log"
-        if role_log.exists():
+        if file_status.exists(role_log):
             return role_log
         for worker in self._nodes().values():
             for planned in () if worker.planned is None else worker.planned.roles:

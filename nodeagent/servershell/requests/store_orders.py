@@ -25,7 +25,7 @@ from tiercast import errors
 from tiercast.common import redaction, settings
 from tiercast_core import effects
 from tiercast_core.document import core_params
-from tiercast_core.host import logs, ticks
+from tiercast_core.host import file_status, logs, ticks
 from tiercast_core.propagation.protocol import orders
 
 ORDER: Final = "store.order"
@@ -131,9 +131,9 @@ class StoreOrders:
         order = self._layout.root / ORDER
         while True:
             try:
-                if order.exists():
+                if file_status.exists(order):
                     async with self._turn:
-                        if order.exists() and self._process() is None and not self._has_mic():
+                        if file_status.exists(order) and self._process() is None and not self._has_mic():
                             await anyio.to_thread.run_sync(self._start)
             except OSError as error:
                 _LOG.warning("could not resume copying the store", reason=redaction.reason(error))
@@ -178,7 +178,7 @@ def _read(file: pathlib.Path) -> bytes:
 
 
 def _remove(path: pathlib.Path) -> None:
-    if path.is_dir():
+    if file_status.is_dir(path):
         shutil.rmtree(path)
     else:
         path.unlink()

@@ -21,7 +21,7 @@ from nodeagent.supervision.active_state import Mode
 from tiercast.common import atomic_file, redaction, settings
 from tiercast_core import names
 from tiercast_core.document import expansion, standby
-from tiercast_core.host import logs, procfs, safe_files
+from tiercast_core.host import file_status, logs, procfs, safe_files
 from tiercast_core.propagation.failover import voting
 from tiercast_core.propagation.protocol import activity
 
@@ -152,7 +152,9 @@ def withdraw_grant(
 
 def has_grant(layout: settings.ServerDirectoryLayout, present: Sequence[WorkerSummary], role: names.RoleName) -> bool:
     """Return whether a role has received a failover mode that has not been withdrawn."""
-    return any((one / active_state.FOLDER / f"{role}.grant").exists() for one in _folders(layout, present, role))
+    return any(
+        file_status.exists(one / active_state.FOLDER / f"{role}.grant") for one in _folders(layout, present, role)
+    )
 
 
 def instance_state(
@@ -196,7 +198,9 @@ def instance_state(
         return report
     data = instance_data.InstanceData(folder, kept.directory, kept.data_directory)
     has_run = (
-        report.was_active or data.has_state_files() or exits.history_path(str(layout.logs / f"{role}.log")).exists()
+        report.was_active
+        or data.has_state_files()
+        or file_status.exists(exits.history_path(str(layout.logs / f"{role}.log")))
     )
     is_running = reported is not None and reported.mode is not Mode.STOPPED and not reported.is_idle
     # A stateful program has data even if that data is in a place that the document does not name.

@@ -9,6 +9,8 @@ import re
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final, NamedTuple
 
+lazy from dotenv import variables
+
 from tiercast.common import limits
 
 type Lookup = Callable[[str], str | None]
@@ -55,7 +57,6 @@ def read_as_python(written: str, lookup: Lookup) -> list[Part]:
         text = _PYTHON_COMMENT.split(written, maxsplit=1)[0].strip()
     if "${" not in text:
         return [Part(text)]
-    from dotenv import variables  # noqa: PLC0415 only a reference needs it
 
     parts = []
     for atom in variables.parse_variables(text):

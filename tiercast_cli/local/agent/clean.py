@@ -16,7 +16,7 @@ import msgspec
 from nodeagent.supervision import exits, shared_data, state_links
 from tiercast import errors
 from tiercast.common import settings, wording
-from tiercast_core.host import safe_files
+from tiercast_core.host import file_status, safe_files
 
 _UNITS = ("B", "KiB", "MiB", "GiB", "TiB")
 
@@ -41,13 +41,13 @@ def data_directories(layout: settings.ServerDirectoryLayout) -> dict[str, pathli
     """Return the data directory of each role that has run a program on this server, by role name. Tiercast's own
     roles are omitted.
     """
-    result = sorted(layout.state.iterdir()) if layout.state.is_dir() else []
+    result = sorted(layout.state.iterdir()) if file_status.is_dir(layout.state) else []
     return {path.name: path for path in result if _is_program_data_folder(path)}
 
 
 def _is_program_data_folder(folder: pathlib.Path) -> bool:
     """A program with its own user may have replaced its `files`, so the owner of the directory counts too."""
-    if not folder.is_dir() or state_links.linked_state_name(folder):
+    if not file_status.is_dir(folder) or state_links.linked_state_name(folder):
         return False
     is_handed_over = folder.lstat().st_uid not in {0, folder.parent.stat().st_uid}
     return is_handed_over or safe_files.exists(folder / "files" / folder.name, folder)
@@ -115,7 +115,7 @@ def delete_removed_role_data(
         raise errors.InUseError(
             f"cannot delete the data of {role}, because the role still runs on this server", hint=hint
         )
-    if folder.is_symlink():
+    if file_status.is_symlink(folder):
         hint = "delete the link and the data behind it yourself"
         raise errors.RefusedError(f"{folder} is a link to {folder.readlink()}", hint=hint)
     shared = shared_data.find_shared(layout.state, identity)

@@ -17,7 +17,7 @@ from tiercast import errors
 from tiercast.common import settings
 from tiercast_cli.console import command_group, yes_option
 from tiercast_cli.local.agent import join_commands, role_commands, service_commands
-from tiercast_core.host import own_packages
+from tiercast_core.host import file_status, own_packages
 lazy from nodeagent.main import control_client, install_service, refresh_nodes, run_server, shared_start, stop_server
 lazy from tiercast.api import group_states, measurements
 lazy from tiercast_cli.local.agent import clean as cleaning
@@ -170,7 +170,7 @@ def stop(directory: str | None, *, no_wait: bool, on_shutdown: bool) -> None:
     layout = settings.find_layout(os.environ, directory)
     if stop_server.stop(layout, lambda line: click.echo(line, err=True), wait=not no_wait) or on_shutdown:
         return
-    if not layout.identity.is_dir():
+    if not file_status.is_dir(layout.identity):
         hint = "pass the server's directory with --dir"
         raise errors.NotFoundError(f"no server found in {layout.root}", hint=hint)
     raise errors.UnreachableError(f"nothing to stop: no process of the server in {layout.root} is running")

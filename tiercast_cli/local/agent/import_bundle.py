@@ -16,7 +16,7 @@ from tiercast.common import redaction, settings, wording
 from tiercast_core import names
 from tiercast_core.artifacts import content, store
 from tiercast_core.hop import bundle_forwarder
-from tiercast_core.host import disk
+from tiercast_core.host import disk, file_status
 from tiercast_core.propagation import bundles, operations
 from tiercast_core.propagation.protocol import messages, restarts
 from tiercast_core.support import bundle_file
@@ -40,7 +40,7 @@ def run(
     """Import a bundle, wait for the site's servers, write the receipt, and return the exit code. With `now`, this
     server does not wait for its maintenance window.
     """
-    if not layout.identity.is_dir():
+    if not file_status.is_dir(layout.identity):
         raise errors.NotFoundError(f"no server found in {layout.root}", hint="pass the server's directory with --dir")
     identity = authority.Identity.load(disk.DirectoryDisk(layout.root))
     try:

@@ -27,7 +27,7 @@ from tiercast_cli.console import transfer_rate
 from tiercast_cli.local.coordinator import bootstrap, key_backup
 from tiercast_core.artifacts import content, increments, sources, store
 from tiercast_core.document import expansion, model, public_addresses
-from tiercast_core.host import backup_archive, machine_addresses, staging
+from tiercast_core.host import backup_archive, file_status, machine_addresses, staging
 from tiercast_core.support import dns_names
 
 PROGRESS_S = 5.0
@@ -93,7 +93,7 @@ def _stage_archive(
     root = request.layout.root
     request.layout.check()
     staging.require_empty_directory(root)
-    if not request.file.is_file():
+    if not file_status.is_file(request.file):
         raise errors.UsageError(
             f"{request.file} is not a regular file",
             hint="copy the archive to a file, because it is read twice",
@@ -164,7 +164,7 @@ def _progress(activity: str, say: Say) -> sources.Progress:
 @contextlib.contextmanager
 def _restore_lock(root: pathlib.Path) -> Iterator[None]:
     """Keep a second restore from clearing the directory while this one runs."""
-    existed = root.exists()
+    existed = file_status.exists(root)
     root.mkdir(mode=0o700, parents=True, exist_ok=True)
     directory = os.open(root, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:

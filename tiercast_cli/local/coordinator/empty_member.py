@@ -21,7 +21,7 @@ from tiercast.common import clock, limits, settings
 from tiercast.connection import contexts
 from tiercast_cli.local.coordinator import bootstrap
 from tiercast_core.document import initial_document, model
-from tiercast_core.host import disk, staging
+from tiercast_core.host import disk, file_status, staging
 from tiercast_core.trust import authority, tokens
 
 ROUND_S = 0.5
@@ -51,7 +51,7 @@ def form(setup: Setup) -> None:
         enroll.check_name(member_list.server_name(member))
     options = _first_server(setup)
     document = bootstrap.validate_document(bootstrap.basic_document(options))
-    while not (setup.layout.identity / "server.pem").exists():
+    while not file_status.exists(setup.layout.identity / "server.pem"):
         _require_empty(setup.layout)
         action, token = anyio.run(_ask_until_decided, setup)
         try:
@@ -60,7 +60,7 @@ def form(setup: Setup) -> None:
             setup.tell(f"{problem.message}; trying again")
             time.sleep(RETRY_S)
     member_list.save(setup.layout, setup.own)
-    if not setup.contexts_file.exists():
+    if not file_status.exists(setup.contexts_file):
         assert options.token is not None
         ca_pem = authority.Identity.load(disk.DirectoryDisk(setup.layout.root)).ca_pem
         urls = [f"https://{member}:{limits.PORT_WS}" for member in setup.own.members]
@@ -87,9 +87,9 @@ def _require_empty(layout: settings.ServerDirectoryLayout) -> None:
     """Delete the remains of an unfinished join, whose key the next join revokes. Raises `InUseError` if the directory
     has anything else, such as a server that has lost its certificate.
     """
-    if (layout.root / _JOINING).exists() and not layout.ledger.exists():
+    if file_status.exists(layout.root / _JOINING) and not file_status.exists(layout.ledger):
         for path in (layout.identity, layout.root / _JOINING):
-            if path.exists():
+            if file_status.exists(path):
                 shutil.rmtree(path)
     staging.require_empty_directory(layout.root)
 

@@ -11,6 +11,7 @@ import click
 from tiercast import errors
 from tiercast.common import endpoints, redaction, settings
 from tiercast_cli.console import yes_option
+from tiercast_core.host import file_status
 lazy from coordinator.runtime.store import engine
 lazy from tiercast.common import clock, limits
 lazy from tiercast.connection import api_client, contexts, https, retry
@@ -121,7 +122,7 @@ def init(  # noqa: PLR0913 one parameter per option
     path = contexts.path(os.environ)
     _check_writable(path)  # before anything is created: the token exists in this file alone
     etcd_access = engine.access_from_options(store, store_ca, store_user_file, store_cert, store_key)
-    existed = layout.root.exists()
+    existed = file_status.exists(layout.root)
     result = bootstrap.initialise(layout, wanted, document, clock.SystemClock(), clock.SystemRandom(), etcd_access)
     url = f"https://{endpoints.Endpoint(expansion.LOOPBACK if address == model.AUTO else address, limits.PORT_WS)}"
     try:

@@ -13,7 +13,7 @@ import msgspec
 from tiercast import errors
 from tiercast.common import redaction, settings
 from tiercast_core import effects, names
-from tiercast_core.host import disk, staging
+from tiercast_core.host import disk, file_status, staging
 from tiercast_core.support import format_number
 from tiercast_core.trust import authority, passphrases
 
@@ -42,11 +42,11 @@ def export(
     authority keys, `InUseError` if the file exists, and `OSError` if the file cannot be written.
     """
     passphrases.check_length(passphrase)
-    if output.exists():
+    if file_status.exists(output):
         raise errors.InUseError(
             f"{output} already exists", hint="choose a different file name; a backup is never overwritten"
         )
-    if not layout.identity.is_dir():
+    if not file_status.is_dir(layout.identity):
         raise errors.NotFoundError(
             f"{layout.root} is not a server directory", hint="specify the server's directory with --dir"
         )

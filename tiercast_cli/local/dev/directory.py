@@ -13,7 +13,7 @@ from collections.abc import Iterator
 
 from tiercast import errors
 from tiercast.common import limits, settings
-from tiercast_core.host import lock, procfs, staging
+from tiercast_core.host import file_status, lock, procfs, staging
 
 MARKER = "tiercast-dev"
 """The file that marks a directory as belonging to a development server."""
@@ -70,14 +70,14 @@ def _make_temporary(stack: contextlib.ExitStack, base: str | None) -> pathlib.Pa
 
 def _remove(path: pathlib.Path) -> None:
     shutil.rmtree(path, ignore_errors=True)
-    if path.exists():  # artifacts are unpacked into read-only directories
+    if file_status.exists(path):  # artifacts are unpacked into read-only directories
         for parent, _directories, _files in os.walk(path):
             pathlib.Path(parent).chmod(0o700)
         shutil.rmtree(path)
 
 
 def _mark(root: pathlib.Path) -> None:
-    if not (root / MARKER).exists():
+    if not file_status.exists(root / MARKER):
         staging.require_empty_directory(root)
         root.mkdir(mode=0o700, parents=True, exist_ok=True)
         (root / MARKER).touch()

@@ -13,7 +13,7 @@ from tiercast.common import clock, settings
 from tiercast_cli.local.coordinator import bootstrap
 from tiercast_cli.local.dev import document
 from tiercast_core.document import model
-from tiercast_core.host import lock
+from tiercast_core.host import file_status, lock
 lazy from coordinator.runtime.store import adoption, handover, recovery
 
 ETCD_MODULES = ("aetcd", "grpc")
@@ -40,7 +40,7 @@ def prepare(
     """Make a server's directory ready to start. The ports stay reserved until `reservations` is closed. `plain_port` is
     the etcd port without TLS: 0 for any free port, or None to keep it closed.
     """
-    if not layout.identity.is_dir():
+    if not file_status.is_dir(layout.identity):
         return _create(layout, _reserve_ports(document.Ports(), reservations, plain_port))
     lock.DirectoryLock(layout.root).release()
     stored = server_state.load(layout, clock.SystemClock())
@@ -75,7 +75,7 @@ def _move(layout: settings.ServerDirectoryLayout, ports: document.Ports) -> None
     """
     env = handover.StoreEnv(layout, clock.SystemClock(), clock.SystemRandom())
     found = recovery.find_newest_config(env, None, supersede=True)
-    if found.reason and layout.store.exists():
+    if found.reason and file_status.exists(layout.store):
         raise errors.DamagedError(
             f"the store cannot be read: {found.reason}",
             hint=f"run `tiercast store recover --dir {layout.quoted_root}`, or choose another directory",
