@@ -18,11 +18,11 @@ jobs:
       matrix:
         target: [test, test-slow]
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0  # the compatibility tests read the commits of earlier releases
           persist-credentials: false
-      - uses: actions/setup-python@v5
+      - uses: actions/setup-python@v7
         with:
           python-version-file: .python-version
       - run: make ${{ matrix.target }}
@@ -40,7 +40,7 @@ jobs:
       options: --privileged --init --volume /dev:/dev --volume /tmp
     steps:
       - run: apt-get update && apt-get install --yes --no-install-recommends ca-certificates git make python3
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0
           persist-credentials: false
@@ -60,10 +60,10 @@ jobs:
           - system: windows-2025
             tests: not local and not forked
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/setup-python@v5
+      - uses: actions/setup-python@v7
         with:
           python-version-file: .python-version
       - run: python -m pip install --constraint requirements.lock ./client aiohttp anyio pytest pytest-timeout trustme
