@@ -406,6 +406,11 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
         return self.health or self.ready
 
     @property
+    def has_probe(self) -> bool:
+        """Whether the user has written `ready` or `health`."""
+        return self.health is not None or self.ready is not probe_params.default_ready()
+
+    @property
     def start_limit(self) -> str:
         return self.start_timeout or DEFAULT_START_TIMEOUT
 

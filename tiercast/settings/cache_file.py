@@ -40,6 +40,14 @@ class Unproven(msgspec.Struct, frozen=True, omit_defaults=True):
         return f"Unproven({self.revision})"
 
 
+class LongestStart(msgspec.Struct, frozen=True):
+    """The longest time that a supervised program has needed to become ready."""
+
+    name: str
+    """A digest of the command and the probe to which the time applies."""
+    seconds: int
+
+
 class Cached(msgspec.Struct, frozen=True, omit_defaults=True):
     """The keys of a folder at one store revision. The server agent saves a role's values in the same format."""
 
@@ -57,6 +65,7 @@ class Cached(msgspec.Struct, frozen=True, omit_defaults=True):
     """Whether the keys were saved by a command that does not see how its program fares."""
     last_read: Unproven | None = None
     """What such a command has read, if the file already had a program's good values."""
+    longest_start: LongestStart | None = None
 
     def has_same_content(self, other: "Cached | None") -> bool:
         """Return whether writing this over another file would only change the revision or the time."""

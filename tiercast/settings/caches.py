@@ -18,6 +18,7 @@ class Contents(NamedTuple):
     recent: tuple[sources.Snapshot, ...] = ()
     is_service: bool = False
     last_read: sources.Snapshot | None = None
+    longest_start: cache_file.LongestStart | None = None
 
 
 class Caches:
@@ -53,6 +54,7 @@ class Caches:
             tuple(map(to_snapshot, cached.recent)),
             cached.is_service,
             to_snapshot(cached.last_read) if cached.last_read else None,
+            cached.longest_start,
         )
 
     def save(self, contents: Contents, *, is_untried: bool = False) -> None:
@@ -60,7 +62,7 @@ class Caches:
         good, secrets = contents.good, contents.good.secrets
         fields = (self._source.prefix, good.revision, good.keys, contents.is_provisional, contents.previous)
         recent = tuple(cache_file.Unproven(one.keys, one.revision) for one in contents.recent)
-        cached = cache_file.Cached(*fields, recent, contents.is_service, is_untried)
+        cached = cache_file.Cached(*fields, recent, contents.is_service, is_untried, None, contents.longest_start)
         if self._path is not None:
             if is_untried:
                 cached = cache_file.keep_good_values(self._path, cached, cache_file.Unproven(good.keys, good.revision))
@@ -70,6 +72,7 @@ class Caches:
         if self._secrets is not None:
             whole = cache_file.CachedWithSecrets(
                 *fields, tuple(map(_with_secrets, contents.recent)), contents.is_service, is_untried,
+                longest_start=contents.longest_start,
                 secrets_prefix=secrets.prefix, secrets=secrets.texts, versions=secrets.versions,
             )  # fmt: skip
             if is_untried:

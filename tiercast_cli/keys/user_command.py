@@ -18,7 +18,7 @@ from tiercast import errors
 from tiercast.common import limits, redaction
 from tiercast_cli.keys import terminal_signals, watchdog
 from tiercast_core import effects
-from tiercast_core.host import process_tree, procfs
+from tiercast_core.host import port_holders, process_tree, procfs
 from tiercast_core.support import syscalls
 
 POLL_S = 0.05
@@ -137,6 +137,10 @@ class UserCommand:
             _left_running.discard(pid)
             with contextlib.suppress(ChildProcessError):
                 os.waitpid(pid, os.WNOHANG)
+
+    def is_listening(self) -> bool:
+        """Return whether the command or one of its descendants listens on a TCP port."""
+        return port_holders.is_any_listening(one.pid for one in self._members())
 
     def _send(self, members: set[effects.ProcessId], number: int) -> None:
         if number == signal.SIGTERM:

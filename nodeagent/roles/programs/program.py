@@ -16,12 +16,12 @@ import msgspec
 
 from nodeagent.roles import placeholders, ports, process_params, secret_params
 from nodeagent.roles.programs import executables, program_files, resource_limits, sandbox, secret_files
-from nodeagent.supervision import accounts, control_group, default_user, limit_note, orphans, port_holders
+from nodeagent.supervision import accounts, control_group, default_user, limit_note, orphans
 from tiercast.common import settings
 from tiercast_core import effects, role
 from tiercast_core.artifacts import store
 from tiercast_core.document import artifact_references, secret_references
-from tiercast_core.host import safe_files
+from tiercast_core.host import port_holders, safe_files
 from tiercast_core.support import masking, syscalls
 
 PORT_FREE_S, PORT_PAUSE_S = 3.0, 0.05
@@ -193,6 +193,11 @@ class Program:
                     if refused.code != "port_taken" or anyio.current_time() >= deadline:
                         raise
                 await anyio.sleep(PORT_PAUSE_S)
+
+    def is_listening(self) -> bool:
+        """Return whether any process of the program listens on a TCP port. This reads the status of all processes."""
+        processes = orphans.find_processes(pathlib.Path(self.context.node_directory), self.context.role)
+        return port_holders.is_any_listening(one.pid for one in processes)
 
     def _holds_port(self, address: str, port: int) -> bool:
         processes = orphans.find_processes(pathlib.Path(self.context.node_directory), self.context.role)

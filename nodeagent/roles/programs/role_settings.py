@@ -22,17 +22,17 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from nodeagent.roles import durations, process_params
+from nodeagent.roles import durations
 from nodeagent.roles.programs import program, readiness, settings_feed
 from nodeagent.supervision import output, saved_settings
 from tiercast import errors
 from tiercast.api import readers
-from tiercast.common import backoff, key_types, limits, redaction, wording
+from tiercast.common import key_types, limits, redaction, wording
 from tiercast.settings import cache_file
 from tiercast_core import role
 from tiercast_core.document import replica_sets
 from tiercast_core.propagation import role_states
-from tiercast_core.settings import overrides, settings_fallback, settings_turns, settings_variables
+from tiercast_core.settings import overrides, program_starts, settings_fallback, settings_turns, settings_variables
 from tiercast_core.support import masking
 
 FIRST_READ_S = 20.0  # for an agent that is starting, or for a folder that the same revision has published
@@ -145,8 +145,7 @@ class RoleSettings:
         """Whether the folder is not published to this server."""
         self._postponed = self._save_problem = self._unhealthy = ""
         self._busy_since = self._started_at = math.inf
-        self._longest_starts_s: dict[process_params.Ready, float] = {}
-        """The longest start with the present probe, if there has been one."""
+        self._starts = program_starts.Starts(self._stored.longest_start if self._stored else None)
         self._is_switching = self._is_finished = self._is_stopping = self._may_start = False
         self._number = int(self._now() * 1000)  # above the numbers of the role's earlier instances
         self._sent: object = None
@@ -180,7 +179,9 @@ class RoleSettings:
     def start_run(self) -> Mapping[str, str]:
         """Return the variables for the process that is about to start."""
         self._started_at, self._is_switching, self._unhealthy = self._now(), False, ""
-        values = self._fallback.start(self._started_at)
+        values, params = self._fallback.start(self._started_at), self._control.current().params
+        name, self._passes_probes = program_starts.name_start(params.command, params.ready), False
+        self._starts.on_start(self._now(), name, has_probe=params.has_probe, is_attempt=self._fallback.can_fall_back)
         is_attempt = values is self._fallback.newest and self._fallback.can_fall_back
         self._fallback.ready_timeout_s = self._attempt_timeout_s() if is_attempt else self._start_timeout_s()
         if overridden := sorted(self._overriding.intersection(convert(self._control.current(), values.snapshot))):
@@ -190,14 +191,25 @@ class RoleSettings:
 
     def on_health(self, machine: readiness.Machine) -> None:
         """Note the state of the program's probes."""
-        if machine.phase is readiness.Phase.READY:
-            if self._fallback.running is not None and not self._fallback.is_ready:
-                probe, start_s = self._control.current().params.ready, self._now() - self._started_at
-                self._longest_starts_s = {probe: max(start_s, self._longest_starts_s.get(probe, 0.0))}
-            self._fallback.on_ready(self._now())
         self._unhealthy = machine.report.detail if machine.report.code == role.PROBE_FAILED else ""
         self._passes_probes = machine.phase is readiness.Phase.READY and not self._unhealthy
+        self._note_readiness()
         self._changed()
+
+    def _note_readiness(self) -> None:
+        if self._passes_probes and self._fallback.running is not None and not self._starts.lacks_port:
+            self._starts.on_ready(self._now())
+            self._fallback.on_ready(self._now())
+
+    async def _look_for_port(self) -> None:
+        started_at, target = self._started_at, self._control.current()
+        is_listening = not target.params.has_probe and await anyio.to_thread.run_sync(target.is_listening)
+        if started_at == self._started_at and self._fallback.running is not None:
+            self._starts.on_look(self._now(), is_listening=is_listening)
+            self._note_readiness()
+
+    def _look_at(self) -> float:
+        return math.inf if self._fallback.running is None else self._starts.look_at
 
     def on_failure(self, reason: str, *, is_clean: bool = False) -> bool:
         """End a run that nobody has stopped. Return whether the values are suspected, so that the role starts the
@@ -230,7 +242,7 @@ class RoleSettings:
             return _report(
                 role.Health.PROGRESSING, role.SETTINGS_MISSING, f"waiting for the settings in {prefix}: {cause}"
             )
-        is_trying = fallback.can_fall_back and report.health is role.Health.PROGRESSING
+        is_trying = fallback.can_fall_back and (report.health is role.Health.PROGRESSING or self._starts.lacks_port)
         if (self._is_switching or is_trying) and report.health is not role.Health.FAILED:
             return _report(role.Health.PROGRESSING, role.TRYING_SETTINGS, f"starting with other settings from {prefix}")
         if report.health is not role.Health.HEALTHY or self._is_finished:
@@ -303,6 +315,8 @@ class RoleSettings:
         with self._deciding:
             while True:
                 self._wake = anyio.Event()
+                if self._now() >= self._look_at():
+                    await self._look_for_port()
                 await self._perform(self._fallback.advance(self._now()))
                 self._observe_turn()
                 await self._save()
@@ -310,7 +324,9 @@ class RoleSettings:
                 self._context.changed()
                 restart_at = self._now() + ASK_AGAIN_S if self._postponed else self._fallback.restart_at
                 save_at = self._now() + SAVE_AGAIN_S if self._save_problem else math.inf
-                with anyio.move_on_after(min(self._fallback.due_at, restart_at, save_at) - self._now()):
+                with anyio.move_on_after(
+                    min(self._fallback.due_at, restart_at, save_at, self._look_at()) - self._now()
+                ):
                     await self._wake.wait()
 
     async def _perform(self, step: settings_fallback.Step | None) -> None:
@@ -318,8 +334,10 @@ class RoleSettings:
         if step is not settings_fallback.Step.RESTART:
             self._postponed, self._busy_since = "", math.inf
             self._turns.withdraw()
-        if step is settings_fallback.Step.ABANDON or (self._unhealthy and fallback.has_other_values):
-            unhealthy = self._unhealthy and f"the health probe has failed: {self._unhealthy}"
+        unhealthy = self._unhealthy and f"the health probe has failed: {self._unhealthy}"
+        if self._starts.has_lost_port:
+            unhealthy = f"the program was no longer ready, because {program_starts.NO_PORT}"
+        if step is settings_fallback.Step.ABANDON or (unhealthy and fallback.has_other_values):
             self.on_failure(unhealthy or self._describe_timeout())
             self._control.abandon()
         elif step is settings_fallback.Step.RESTART:
@@ -328,7 +346,10 @@ class RoleSettings:
             self._control.start()
 
     def _describe_timeout(self) -> str:
-        if (timeout_s := self._fallback.ready_timeout_s) < self._start_timeout_s():
+        timeout_s = self._fallback.ready_timeout_s
+        if self._starts.lacks_port:
+            limit = f"{timeout_s:g}s, because {program_starts.NO_PORT} (a `ready` probe replaces this check)"
+        elif timeout_s != self._start_timeout_s():
             limit = f"{timeout_s:g}s, which is much longer than its earlier starts (`start_timeout` allows more)"
         else:
             limit = self._control.current().params.start_limit
@@ -336,6 +357,8 @@ class RoleSettings:
 
     async def _restart_unless_postponed(self) -> None:
         started_at = self._started_at
+        if not self._postponed:
+            await self._look_for_port()
         self._postponed = await self._ask_about_freeze() or await self._ask_program() or await self._ask_about_freeze()
         is_due = (
             started_at == self._started_at and self._fallback.advance(self._now()) is settings_fallback.Step.RESTART
@@ -355,7 +378,8 @@ class RoleSettings:
         return replica_sets.takes_turns(params.settings, params.settings_turns)
 
     def _observe_turn(self) -> None:
-        self._turns.observe(self._now(), is_serving=self._passes_probes and not self._is_stopping)
+        is_serving = self._passes_probes and not (self._is_stopping or self._starts.lacks_port)
+        self._turns.observe(self._now(), is_serving=is_serving)
 
     def _ask_for_turn(self) -> str:
         """Return why the restart must wait. The request travels with the next report."""
@@ -398,8 +422,9 @@ class RoleSettings:
         )
         recent = tuple(cache_file.Unproven(one.keys, one.snapshot.revision) for one in self._fallback.recent)
         new = values and cache_file.Cached(
-            self._feed.prefix, values.snapshot.revision, values.snapshot.keys, is_provisional, previous, recent
-        )
+            self._feed.prefix, values.snapshot.revision, values.snapshot.keys, is_provisional, previous, recent,
+            longest_start=self._starts.longest,
+        )  # fmt: skip
         if new is None or self._is_withdrawn or new.has_same_content(self._stored):
             self._save_problem = ""
             return
@@ -483,10 +508,7 @@ class RoleSettings:
 
     def _attempt_timeout_s(self) -> float:
         """Return how long the program may take with new values. It is down meanwhile, although others would work."""
-        params = self._control.current().params
-        if params.start_timeout or (longest_s := self._longest_starts_s.get(params.ready)) is None:
-            return self._start_timeout_s()
-        return min(math.ceil(backoff.slow_start_s(longest_s)), self._start_timeout_s())
+        return self._start_timeout_s() if self._control.current().params.start_timeout else self._starts.timeout_s
 
     def _wall_offset_s(self) -> float:
         return self._context.clock.wall() - self._now()

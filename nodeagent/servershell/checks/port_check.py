@@ -11,8 +11,7 @@ from collections.abc import Iterator
 import anyio.to_thread
 
 from nodeagent.servershell.checks import prepare_check
-from nodeagent.supervision import port_holders
-from tiercast_core.host import procfs
+from tiercast_core.host import port_holders, procfs
 from tiercast_core.propagation.protocol import port_messages
 
 

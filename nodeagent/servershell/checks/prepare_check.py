@@ -12,10 +12,11 @@ from collections.abc import Collection, Iterable, Iterator
 
 import msgspec
 
-from nodeagent.supervision import orphans, port_holders, role_errors
+from nodeagent.supervision import orphans, role_errors
 from tiercast.common import redaction
 from tiercast_core import names, role
 from tiercast_core.document import expansion
+from tiercast_core.host import port_holders
 from tiercast_core.propagation import site_reader
 from tiercast_core.propagation.child import prepared_body
 from tiercast_core.support import dns_names

@@ -22,7 +22,7 @@ COMMAND = """if True:
     from tiercast_cli import main
     from tiercast_cli.keys.settings import program_runs
     from tiercast_core.settings import settings_fallback
-    from tiercast.common import limits
+    from tiercast.common import backoff, limits
     from tiercast.settings import reports, sources
     if os.isatty(0):
         fcntl.ioctl(0, termios.TIOCSCTTY, 0)
@@ -31,6 +31,8 @@ COMMAND = """if True:
     program_runs._POLL_S = float(os.environ.get("POLL_S", program_runs._POLL_S))
     program_runs.random.uniform = max
     limits.PROBATION_S = float(os.environ.get("PROBATION_S", 3600))
+    if "MARGIN_S" in os.environ:
+        backoff.slow_start_s = lambda longest_s: 2 * longest_s + float(os.environ["MARGIN_S"])
     reports.EXIT_S, sources.SECRETS_S = 60, 0.1
     main.main()
 """
@@ -246,6 +248,36 @@ def test_a_program_that_does_not_become_ready_is_started_with_the_last_good_valu
     till.await_report(state="current")
     till.put("hangs")
     assert "not ready" in till.await_report(state="rejected", revision=good)["reason"]
+
+
+def test_the_cache_keeps_the_longest_start_from_which_the_timeout_follows(till):
+    till.put("good")
+    process = till.start("--cache", "cache", *READY)
+    till.await_report(state="current")
+    process.terminate()
+    process.wait()
+    longest_s = json.loads((till.directory / "cache").read_text())["longest_start"]["seconds"]
+    till.put("hangs")
+    till.start("--cache", "cache", *READY)
+    till.await_report(state="waiting", ready_timeout_s=2 * longest_s + 30)
+
+
+LISTENS = """if True:
+    import os, socket, time
+    server = os.environ["URL"] != "hangs" and socket.create_server(("127.0.0.1", 0))
+    print(os.environ["URL"], flush=True)
+    time.sleep(600)
+"""
+
+
+def test_without_ready_a_program_that_has_listened_must_listen_again_on_any_port(till):
+    till.put("good")
+    process = till.start(program=("sh", "-c", '"$@"; exit', "sh", sys.executable, "-S", "-c", LISTENS), MARGIN_S="2")
+    assert read_lines(process, 1) == ["good"]
+    till.await_report(state="current")
+    till.await_report(state="current", revision=(good := till.put("good-2")))
+    till.put("hangs")
+    assert "listens on none" in till.await_report(state="rejected", revision=good)["reason"]
 
 
 @pytest.mark.parametrize("options", [(), READY], ids=["without a check", "with a check"])

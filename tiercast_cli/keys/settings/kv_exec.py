@@ -46,7 +46,8 @@ _restart_options = options.combine(
     click.option(
         "--ready-timeout",
         type=options.Duration(),
-        help=f"Give the program this long to become ready [default: {program_runs.READY_TIMEOUT_S:g}s].",
+        help="Give the program this long to become ready [default: 30s more than twice its longest start, or 5m if "
+        "that is not known].",
     ),
     click.option(
         "--stop-scope",
@@ -225,7 +226,7 @@ def _read_restart_options(given: dict[str, Any]) -> program_runs.Options | None:
         raise errors.UsageError(f"--ready-file cannot be created: {ready_file.parent} is not a writable directory")
     return program_runs.Options(
         ready=ready,
-        ready_timeout_s=timeout_s or program_runs.READY_TIMEOUT_S,
+        ready_timeout_s=timeout_s,
         stops_main_only=given["stop_scope"] == "main",
         stop_timeout_s=given["stop_timeout"],
         spread_s=given["spread"] or 0.0,

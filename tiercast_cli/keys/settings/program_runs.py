@@ -19,11 +19,10 @@ from tiercast.settings import deferred
 from tiercast_cli.console import session
 from tiercast_cli.keys import kv_programs, user_command
 from tiercast_cli.keys.settings import program_turns, program_values
-from tiercast_core.settings import overrides, settings_fallback, settings_variables
+from tiercast_core.settings import overrides, program_starts, settings_fallback, settings_variables
 
 STARTUP_S = 1.0  # no program counts as ready sooner, so that one that exits immediately confirms nothing
 UNCHECKED_S = 10.0  # after a restart without a check, the program counts as ready after this time, as a role does
-READY_TIMEOUT_S = 60.0
 CHECK_S = 10.0  # the longest time for one readiness check
 CHECK_PAUSE_S = 0.5
 RECHECK_S = 2.0  # between the checks of a ready program, while its values are on probation or others rely on it
@@ -37,7 +36,7 @@ _NEXT_ATTEMPTS = {
 
 class Options(NamedTuple):
     ready: Sequence[str] = ()
-    ready_timeout_s: float = READY_TIMEOUT_S
+    ready_timeout_s: float | None = None
     stops_main_only: bool = False
     stop_timeout_s: float | None = None
     """If it is given, it also limits the stop after a SIGTERM from outside."""
@@ -67,7 +66,10 @@ class Runner:
         self._values = program_values.Keeper(console, settings)
         self._overrides = overrides.Overrides(variables, console.environment)
         kept = settings.read_kept(turns.name if turns else "")
-        self._fallback = self._values.load_fallback(kept, options.ready_timeout_s, has_check=bool(options.ready))
+        self._fallback = self._values.load_fallback(kept, has_check=bool(options.ready))
+        self._history = program_starts.Starts(settings.loaded.longest_start if settings.loaded else None)
+        self._patience = 1
+        """Multiplies the timeout. It doubles whenever the program has missed the timeout with all values."""
         self._latest: program_values.Values | None = None
         self._is_service = kept is not None or (settings.loaded is not None and settings.loaded.is_service)
         """Whether the program is known to keep running, unlike a batch job, which must not run twice."""
@@ -75,7 +77,6 @@ class Runner:
         self._turns = turns
         if turns is not None:
             turns.attach(self._fallback, settings.reporter, settings.wakeup)
-        settings.ready_timeout_s = options.stop_delay_s + (options.ready_timeout_s if options.ready else UNCHECKED_S)
         self._is_advertised: bool | None = None
         self.has_failed = False
         """Whether the last report tells of a failure or a rejection."""
@@ -100,7 +101,10 @@ class Runner:
         """Return None if the program must be started again."""
         self._settings.wakeup.clear()
         self._take_latest()
-        values = self._fallback.start(time.monotonic())
+        values = self._fallback.start(now := time.monotonic())
+        name, has_check = program_starts.name_start(*self._words, *self._options.ready), bool(self._options.ready)
+        self._history.on_start(now, name, has_probe=has_check, is_attempt=self._fallback.can_fall_back)
+        self._update_timeout()
         self._report()
         starting = user_command.start(self._words, values.variables, is_tied=True)
         with kv_programs.start_forwarding_signals(starting, terminal=self._console.terminal) as (command, received):
@@ -116,6 +120,7 @@ class Runner:
                 self._abandon()
             else:
                 self._announce_restart(values)
+                self._look_for_port(command)
                 self._drain(command, received)
                 self._fallback.on_stop(time.monotonic())
             self._report()
@@ -129,8 +134,8 @@ class Runner:
             self._pause(wake_at)
             wake_at = math.inf
             command.reap()
-            if time.monotonic() >= self._check_at and not _must_end(received):
-                self._check_readiness(command)
+            if not _must_end(received):
+                self._run_due_checks(command)
             has_exited = command.process.poll() is not None
             self._observe_outage(is_serving=not (has_exited or _must_end(received) or self._relapses))
             if has_exited:
@@ -161,8 +166,23 @@ class Runner:
         self._settings.wakeup.wait(min(max(0.0, wake_at - time.monotonic()), _POLL_S))
         self._settings.wakeup.clear()
 
+    def _run_due_checks(self, command: user_command.UserCommand) -> None:
+        if time.monotonic() >= self._history.look_at:
+            self._look_for_port(command)
+        if time.monotonic() >= self._check_at:
+            self._check_readiness(command)
+
+    def _update_timeout(self) -> None:
+        self._fallback.ready_timeout_s = (self._options.ready_timeout_s or self._history.timeout_s) * self._patience
+        self._settings.ready_timeout_s = self._options.stop_delay_s + self._fallback.ready_timeout_s
+
+    def _look_for_port(self, command: user_command.UserCommand) -> None:
+        if not self._options.ready:
+            self._history.on_look(time.monotonic(), is_listening=command.is_listening())
+            self._update_timeout()
+
     def _startup_s(self) -> float:
-        """Return the time until the first check. Without a check, the program is ready then."""
+        """Return the time until the first check. Without `--ready`, that check needs at most a listening port."""
         is_quick = process_settings.variable(self._console.environment, process_settings.QUICK_READINESS) == "1"
         is_awaited = self._starts > 1 or self._options.ready_file is not None
         return UNCHECKED_S if is_awaited and not (self._options.ready or is_quick) else STARTUP_S
@@ -208,7 +228,10 @@ class Runner:
             return
         began_at = time.monotonic()
         if self._options.ready:
-            self._check_failure = _run_check(self._options.ready, self._fallback.running.variables, command)
+            failure = _run_check(self._options.ready, self._fallback.running.variables, command)
+            self._check_failure = failure and f"the check {failure}"
+        else:
+            self._check_failure = program_starts.NO_PORT if self._history.lacks_port else ""
         self._misses = self._misses + 1 if is_proven and self._check_failure else 0
         if is_proven:
             self._check_at = time.monotonic() + RECHECK_S
@@ -216,9 +239,10 @@ class Runner:
             self._relapses += [began_at] if self._fallback.is_ready else []
             self._check_at = time.monotonic() + (RECHECK_S if self._relapses else CHECK_PAUSE_S)
         else:
-            self._check_at = time.monotonic() + RECHECK_S if self._options.ready else math.inf
-            self._relapses, self._fallback.ready_timeout_s = [], self._options.ready_timeout_s
-            self._fallback.on_ready(time.monotonic())
+            self._check_at, self._relapses, self._patience = time.monotonic() + RECHECK_S, [], 1
+            self._fallback.on_ready(now := time.monotonic())
+            self._history.on_ready(now)
+            self._update_timeout()
 
     def _on_exit(self, command: user_command.UserCommand, received: list[int]) -> int | None:
         code, now, fallback = kv_programs.exit_code(command.process.returncode), time.monotonic(), self._fallback
@@ -243,7 +267,7 @@ class Runner:
         if has_rejected:
             if earlier is not None and self._latest is not None and self._latest.variables != failed.variables:
                 failed, reason = self._latest, f"{earlier.reason}, and fails with older settings too"
-            self._values.save(fallback, is_service=self._is_service)
+            self._values.save(fallback, self._history, is_service=self._is_service)
             self._settings.reject(failed.converted, reason, is_last=True)
         else:
             self._report()
@@ -260,7 +284,7 @@ class Runner:
 
     def _abandon(self) -> None:
         assert self._fallback.running is not None
-        relapse = f"the program was no longer ready, because the check {self._check_failure}"
+        relapse = f"the program was no longer ready, because {self._check_failure}"
         reason = relapse if self._relapses else self._describe_timeout()
         message, failed_at = (
             self._describe_failure(self._fallback.running, reason),
@@ -271,7 +295,7 @@ class Runner:
         elif self._relapses:
             self._console.message(f"warning: {message}; starting it again")
         else:  # the program may merely be slow
-            self._fallback.ready_timeout_s *= 2
+            self._patience *= 2
             self._console.message(f"warning: {message}; trying the latest settings with twice the --ready-timeout")
 
     def _announce_restart(self, running: program_values.Values) -> None:
@@ -281,7 +305,7 @@ class Runner:
         self._console.message(f"restarting {self._words[0]} {cause} {wording.listing(names)}")
 
     def _describe_timeout(self) -> str:
-        detail = self._check_failure and f", because the check {self._check_failure}"
+        detail = self._check_failure and f", because {self._check_failure}"
         return f"the program was not ready after {self._fallback.ready_timeout_s:g} s{detail}"
 
     def _describe_failure(self, values: program_values.Values, reason: str) -> str:
@@ -319,12 +343,13 @@ class Runner:
             fallback.newest,
             rejection,
             fallback.suspicion,
+            self._history.longest,
             postponed,
         )
         if state == self._reported:
             return
         self._reported = state
-        self._values.save(fallback, is_service=is_service)
+        self._values.save(fallback, self._history, is_service=is_service)
         settings.postpone(postponed)
         settings.confirm(fallback.in_use and fallback.in_use.converted)
         running = fallback.running if fallback.running is not fallback.newest else None

@@ -10,7 +10,7 @@ import msgspec
 
 from tiercast.settings import cache_file, caches, deferred, live, sources
 from tiercast_cli.console import session
-from tiercast_core.settings import settings_fallback, settings_turns
+from tiercast_core.settings import program_starts, settings_fallback, settings_turns
 
 _COMBINATIONS = 16  # more than the state machine compares at one time
 
@@ -47,7 +47,7 @@ class Keeper:
         return Values(build_environment(self._console, converted.settings), converted, digest)
 
     def load_fallback(
-        self, kept: live.Converted[dict[str, str]] | None, ready_timeout_s: float, *, has_check: bool
+        self, kept: live.Converted[dict[str, str]] | None, *, has_check: bool
     ) -> settings_fallback.Fallback[Values]:
         """The values that the replicas have `kept` are the first fallback, and replace unproven ones. Without them and
         without a readiness check, an empty cache takes the first values immediately.
@@ -59,14 +59,16 @@ class Keeper:
         snapshots = (kept.snapshot, *loaded.recent) if kept else loaded.recent
         recent = [values for snapshot in snapshots if (values := self._convert(snapshot))]
         fallback = settings_fallback.Fallback(
-            saved, ready_timeout_s, is_saved_stable=not loaded.is_provisional, recent=recent, combine=self._combine
+            saved, is_saved_stable=not loaded.is_provisional, recent=recent, combine=self._combine
         )
         if (previous := loaded.previous) is not None:
             values = self._convert(sources.Snapshot(previous.keys, previous.revision, loaded.good.secrets))
             fallback.previous = values and settings_fallback.Previous(values, previous.until - self._wall_offset_s())
         return fallback
 
-    def save(self, fallback: settings_fallback.Fallback[Values], *, is_service: bool) -> None:
+    def save(
+        self, fallback: settings_fallback.Fallback[Values], starts: program_starts.Starts, *, is_service: bool
+    ) -> None:
         if fallback.saved is None:
             return
         before, recent = fallback.previous, tuple(one.snapshot for one in fallback.recent)
@@ -74,7 +76,7 @@ class Keeper:
             before.values.keys, before.until + self._wall_offset_s(), before.values.snapshot.revision
         )
         contents = caches.Contents(fallback.saved.snapshot, not fallback.is_saved_stable, previous, recent, is_service)
-        self._settings.save(contents)
+        self._settings.save(contents._replace(longest_start=starts.longest))
 
     def _combine(self, keys: Values, secrets: Values) -> Values:
         """Return the keys of the first values with the secrets of the second, unless that is invalid."""

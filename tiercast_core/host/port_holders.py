@@ -42,10 +42,24 @@ def is_held_by(processes: Iterable[effects.ProcessId], address: str, port: int) 
     return bool(sockets) and sockets <= frozenset[str]().union(*(open_files(process.pid) for process in processes))
 
 
-def _listeners() -> Iterator[tuple[ipaddress.IPv4Address | ipaddress.IPv6Address, int, str]]:
+def is_any_listening(pids: Iterable[int]) -> bool:
+    """Return whether one of these processes listens on a TCP port, in whichever network namespace it runs."""
+    by_namespace: dict[str, frozenset[str]] = {}
+    for pid in pids:
+        if sockets := {one for one in open_files(pid) if one.startswith("socket:")}:
+            with contextlib.suppress(OSError):  # it has just exited
+                namespace = str((procfs.PROC / str(pid) / "ns/net").readlink())
+                if not by_namespace.get(namespace):
+                    by_namespace[namespace] = frozenset(f"socket:[{inode}]" for _, _, inode in _listeners(str(pid)))
+                if sockets & by_namespace[namespace]:
+                    return True
+    return False
+
+
+def _listeners(pid: str = "self") -> Iterator[tuple[ipaddress.IPv4Address | ipaddress.IPv6Address, int, str]]:
     for table in ("tcp", "tcp6"):
         with contextlib.suppress(OSError):
-            for line in (procfs.PROC / "self/net" / table).read_text(encoding="ascii").splitlines()[1:]:
+            for line in (procfs.PROC / pid / "net" / table).read_text(encoding="ascii").splitlines()[1:]:
                 fields = line.split()
                 if fields[3] == _LISTENS:
                     address, _, port = fields[1].partition(":")
