@@ -6,6 +6,7 @@ import math
 import hypothesis
 from hypothesis import strategies
 
+from tiercast.common import backoff
 from tiercast_core.settings import settings_fallback
 
 Values = collections.namedtuple("Values", "variables revision keys", defaults=[{}])  # noqa: PYI024 tests have no annotations
@@ -76,7 +77,7 @@ def test_program_ends_up_with_the_newest_values_or_rejects_them_and_runs_with_go
     for step, pause_s in steps:
         program.perform(step)
         program.wait(pause_s)
-    program.wait(2 * settings_fallback.RETRIES_S[-1])
+    program.wait(2 * backoff.RETRIES_S[-1])
     fallback = program.fallback
     if not fallback.in_use or fallback.running != fallback.in_use:  # the wait has ended during an attempt
         program.wait(200)

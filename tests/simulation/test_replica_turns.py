@@ -9,9 +9,8 @@ from hypothesis import strategies
 
 from tests.simulation import replica_turns
 from tiercast.api import readers
-from tiercast.common import limits
+from tiercast.common import backoff, limits
 from tiercast_core.propagation.keys import reader_table, turn_grants
-from tiercast_core.settings import settings_fallback
 
 PAUSES_S = strategies.sampled_from([0.5, 2, 9, 25, 70])
 NEVER_READY = ("exits", "hangs")
@@ -96,7 +95,7 @@ def test_a_wrong_value_costs_one_replica_including_its_retries_and_a_failover(ki
     service.change(kind)
     service.wait(5)
     service.fail_over()
-    service.wait(settings_fallback.RETRIES_S[0] + 120)
+    service.wait(backoff.RETRIES_S[0] + 120)
     (name,) = service.stopped_for["1"]
     assert service.fewest_serving == size - 1
     untried = [pod.taker.rejection for pod in service.pods if pod.name != name]

@@ -7,6 +7,8 @@ from tiercast.common import limits
 
 _DOUBLINGS_MAX = 64  # enough to reach any limit, and far below the exponent at which a float overflows
 
+RETRIES_S = (300.0, 3600.0, 6 * 3600.0, 24 * 3600.0)  # each attempt interrupts a working program; the last one repeats
+
 
 def delay_s(failures: int, first_s: float, limit_s: float) -> float:
     """Return `first_s`, doubled once for each earlier failure, but at most `limit_s`."""
@@ -18,6 +20,11 @@ def delays_s(first_s: float, limit_s: float) -> Iterator[float]:
     `limit_s`.
     """
     return (delay_s(failures, first_s, limit_s) for failures in itertools.count())
+
+
+def retry_rejected_s(retries: int) -> float:
+    """Return the time after which a program tries rejected values again."""
+    return RETRIES_S[min(retries, len(RETRIES_S) - 1)]
 
 
 def proof_s(failed_after_s: float, margin_s: float) -> float:

@@ -11,6 +11,8 @@ Invariants:
 - Values are saved only after the program has been ready with them for `PROBATION_S`, unless no others are saved.
 - The newest values are rejected at their second failure or at a missed start timeout, and only until the older ones
   fail too. From then on, and after a clean exit, a rejection needs a run of older values that outlasts the failure.
+- If the caller reads the program's metrics, `experiment` can reject the newest values too. They are not saved before it
+  has cleared them.
 - Values are withdrawn once newer values return anything that they have changed to its earlier good value. They are not
   saved, and no start takes them, unless they become the newest values again.
 - Rejected values are tried again after growing delays, because the failure may have had another cause. A rotation
@@ -26,13 +28,13 @@ from typing import NamedTuple, Protocol
 import msgspec
 
 from tiercast.common import backoff, key_names, limits
+from tiercast.metrics import comparison, experiment
 
 SETTLE_S = 0.5  # after a change that closely follows another, so that the puts of one script cause one restart
 FIRST_SETTLE_S = 0.03  # after a single change; the next put of a program arrives sooner
 LONGEST_SETTLE_S = 2.0  # keys that never stop changing still reach the program
 MARGIN_S = 3.0  # by which a run must outlast a failed one, because no two runs take the same time
 PREVIOUS_S = 24 * 3600.0  # a later return to the previous values is an ordinary change
-RETRIES_S = (300.0, 3600.0, 6 * 3600.0, 24 * 3600.0)  # each attempt interrupts a working program; the last one repeats
 
 
 class Values(Protocol):
@@ -72,7 +74,9 @@ class Failure(msgspec.Struct, frozen=True):
 
     reason: str
     proof_s: float
-    """For how long a later run must be ready to show that it does not fail in the same way."""
+    """For how long a later run must be ready to show that it does not fail in the same way. It is infinite
+    if the metrics were worse, because only the experiment can show that.
+    """
 
 
 class Previous[V: Values](NamedTuple):
@@ -121,6 +125,8 @@ class Fallback[V: Values]:
         """Set from a failure with the newest values until they have worked or are replaced."""
         self.rejection = ""
         """Why the newest values are rejected, or an empty string."""
+        self.experiment = experiment.Experiment()
+        """The caller only reads its state. Without readings, it has no effect."""
         self.ready_timeout_s = ready_timeout_s
         self.is_saved_stable = saved is not None and is_saved_stable
         """False if the values were saved only because there were no others."""
@@ -149,7 +155,13 @@ class Fallback[V: Values]:
     @property
     def suspicion(self) -> str:
         """How the program has failed with newest values that it has neither rejected nor proved since, if it has."""
-        return self.failure.reason if self.failure and not self.rejection and self.in_use is None else ""
+        is_open = not (self.rejection or self.experiment.figures) and self.in_use is None
+        return self.failure.reason if self.failure and is_open else ""
+
+    @property
+    def must_leave(self) -> bool:
+        """Whether the metrics are worse with the running values, so that nothing may postpone the restart."""
+        return self.running is not None and self.running.variables in self._failed and self.experiment.wants_old
 
     @property
     def is_undecided(self) -> bool:
@@ -206,7 +218,8 @@ class Fallback[V: Values]:
         """
         aside, reason = self.set_aside, self.rejection or rejection
         if aside is None and reason and self.newest is not None and not _same(values, self.newest):
-            aside = SetAside(self.newest, reason, self._retry_at if self._retry_at < math.inf else now + RETRIES_S[0])
+            retry_at = self._retry_at if self._retry_at < math.inf else now + backoff.RETRIES_S[0]
+            aside = SetAside(self.newest, reason, retry_at)
         self.set_aside = None
         if aside is not None and self._has_same_keys(aside.values, values):
             working = self.newest if aside.values is not self.newest else self.running or self._choose()
@@ -219,6 +232,7 @@ class Fallback[V: Values]:
             self._failed, self._retries = [], 0
             self._have_all_failed = self._has_newest_failed = False
             self._clear_failure()
+            self.experiment.on_change()
             self._withdraw_change(values, now)
             if self._first_change_at == math.inf:
                 self._first_change_at = now + delay_s
@@ -230,6 +244,8 @@ class Fallback[V: Values]:
             self.running, self._first_change_at, self._is_run_withdrawn = values, math.inf, False
             if self.is_ready and self.failure is None:
                 self.in_use = values
+            if self.is_ready and not self.experiment.figures and self.experiment.read_at == math.inf:
+                self.experiment.on_start(now, is_on_probation=False)
         elif self.running is not None and _same(values, self.in_use):
             self.in_use = None  # the program has been restarted since it used these variables
         if _same(values, self.saved):
@@ -252,6 +268,42 @@ class Fallback[V: Values]:
             self.in_use = self.running
         if self.saved is None:
             self.saved = self.running
+        is_newest = _same(self.running, self.newest)
+        self.experiment.on_start(now, is_on_probation=is_newest and self.can_fall_back)
+        if is_newest and not self.can_fall_back:  # the old values have failed too
+            self.experiment.on_change()
+        self._clear_if_not_worse()
+
+    def on_reading(self, reading: comparison.Reading, requested_at: float, now: float) -> None:
+        """Record the program's metrics, which are due at `experiment.read_at`."""
+        phase = self.experiment.phase
+        self.experiment.on_reading(reading, requested_at, now)
+        if self.experiment.phase is phase:
+            return
+        if self.experiment.wants_old:
+            assert self.running is not None
+            self.failure, self.in_use = Failure(self.experiment.figures, math.inf), None
+            self._failed.append(self.running.variables)
+        if self.experiment.phase is experiment.Phase.REJECTED:
+            self._reject(now)
+        elif self.experiment.phase is experiment.Phase.SECOND:
+            self._failed = []
+        self._clear_if_not_worse()
+
+    def forget_metrics(self, now: float) -> None:
+        """Drop all that the metrics have shown, because they are now read elsewhere or not at all."""
+        self.experiment = experiment.Experiment()
+        if self.is_ready:
+            self.experiment.on_start(now, is_on_probation=False)
+        self._clear_if_not_worse()
+
+    def _clear_if_not_worse(self) -> None:
+        """Clear the newest values if only their metrics were against them, and no longer are."""
+        if self.failure is not None and self.failure.proof_s == math.inf and not self.experiment.figures:
+            self._failed = []
+            self._clear_failure()
+            if self.is_ready and _same(self.running, self.newest):
+                self.in_use = self.running
 
     def advance(self, now: float) -> Step | None:
         """Take note of the time for which the program has run, and return the step that is due."""
@@ -292,6 +344,7 @@ class Fallback[V: Values]:
             return Verdict.UNRELATED
         self.in_use = None
         if _same(failed, self.newest):
+            self.experiment.on_change()
             self.failure = Failure(reason, backoff.proof_s(ready_s, MARGIN_S))
             is_first, self._has_newest_failed = not self._has_newest_failed, True
             if can_fall_back and is_first and not is_late:
@@ -332,7 +385,8 @@ class Fallback[V: Values]:
         return self._started_at + self.ready_timeout_s if self.has_other_values and not self.is_ready else math.inf
 
     def _stable_at(self) -> float:
-        return self._ready_at + limits.PROBATION_S
+        is_compared = self.experiment.phase is not experiment.Phase.STEADY and _same(self.running, self.newest)
+        return math.inf if is_compared else self._ready_at + limits.PROBATION_S
 
     def _proof_at(self) -> float:
         if self.failure is None or self._retry_at < math.inf:
@@ -350,7 +404,7 @@ class Fallback[V: Values]:
     def _reject(self, now: float) -> None:
         assert self.failure is not None
         self.rejection = self.failure.reason
-        self._retry_at = now + RETRIES_S[min(self._retries, len(RETRIES_S) - 1)]
+        self._retry_at = now + backoff.retry_rejected_s(self._retries)
         self._retries += 1
 
     def _withdraw_change(self, values: V, now: float) -> None:
@@ -391,6 +445,7 @@ class Fallback[V: Values]:
 
     def _end_run(self) -> None:
         self.running, self._ready_at = None, math.inf
+        self.experiment.on_stop()
 
 
 def _same(one: Values | None, other: Values | None) -> bool:
