@@ -14,7 +14,7 @@ import math
 import os
 import socket
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Iterator, Mapping
-from typing import Any, Concatenate, ParamSpec, TypeVar
+from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
 import msgspec
 
@@ -231,6 +231,18 @@ class Client:
         """Like `tiercast.Client.close`, for the connections and watches of this client and of `blocking`."""
         self.blocking.close(watches=watches)
 
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close(watches=True)
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self.close(watches=True)
+
     async def take(
         self,
         prefix: str,
@@ -363,6 +375,18 @@ class Local:
     def close(self) -> None:
         """End the watches and the settings of this client."""
         self.blocking.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self.close()
 
     async def read(self, key: str, *, prefix: bool = False) -> kv.LocalKeys:
         return await local.read(_ASYNCIO, self.blocking.path, key, prefix=prefix)

@@ -4,7 +4,7 @@ import contextlib
 import logging
 import os
 from collections.abc import Callable, Generator, Sequence
-from typing import TypeVar
+from typing import Self, TypeVar
 
 from tiercast import entries, leases, operations, outcome, registrations, transactions, transport, watches
 from tiercast.api import base, kv, service_messages
@@ -55,6 +55,20 @@ class Client:
                 "1 watch" if count == 1 else f"{count} watches",
             )
         reports.after_last_reports(self, self._api.close)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close(watches=True)
+
+    def __getstate__(self) -> dict[str, object]:
+        """Let `multiprocessing` pass the client to another process, which opens connections of its own."""
+        return {name: value for name, value in vars(self).items() if name != "_api"}
+
+    def __setstate__(self, state: dict[str, object]) -> None:
+        vars(self).update(state)
+        self._api = transport.create(self._system, self._retry_s)
 
     # --- keys ---------------------------------------------------------------------------------------------------------
 

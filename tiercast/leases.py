@@ -85,7 +85,7 @@ class _RenewalThread:
         lease._keep_alive()
 
 
-class Lease:
+class Lease(ownership.Untransferable):
     """A lease that a background thread renews until it is revoked or lost.
 
     If a renewal takes unusually long, further attempts start concurrently, each at the next address. A slow attempt
@@ -308,7 +308,7 @@ def exists(api: transport.Transport, key: str, revision: int) -> bool:
     return any(item.create_revision == revision for item in page.items)
 
 
-class Lock:
+class Lock(ownership.Untransferable):
     """A distributed lock that clients acquire in the order in which they requested it. `tiercast kv lock` and
     `etcdctl lock` use the same locks. The lock is not reentrant. With a `limit` above 1, it is a semaphore.
     """

@@ -5,7 +5,7 @@ outbox entries to it, without a token.
 import os
 import pathlib
 from collections.abc import Callable, Generator, Mapping
-from typing import Any, TypeVar
+from typing import Any, Self, TypeVar
 
 import msgspec
 
@@ -32,6 +32,12 @@ class Local:
     def close(self) -> None:
         """End the watches and the settings of this client."""
         closable.close_watches(self)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
 
     def read(self, key: str, *, prefix: bool = False) -> kv.LocalKeys:
         """Return one key or all keys with a prefix, together with the revision and the age of the local copy."""

@@ -18,7 +18,7 @@ RETRY_S = 1.0
 _LOG = logging.getLogger("tiercast")
 
 
-class Registration:
+class Registration(ownership.Untransferable):
     """A leased key that a background thread writes again whenever its lease is lost or the key is deleted."""
 
     def __init__(self, api: transport.Transport, key: str, value: str | bytes, ttl_s: float) -> None:

@@ -115,6 +115,7 @@ class _Process:
 class Settings(closable.Closable, Generic[_M]):
     """The settings in a folder of keys, which a background thread keeps current until `close` is called."""
 
+    _INSTEAD = "pass its `current` for fixed values, or pass the client and call `settings` in that process"
     _TAKES_TURNS = True
     _ALLOW_EMPTY, _BASE_OPTIONS = "allow_empty=True", base_reads.PYTHON_OPTIONS
 

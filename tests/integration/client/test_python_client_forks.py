@@ -191,3 +191,54 @@ async def test_a_child_continues_a_local_watch_and_sends_on_connections_of_its_o
         await run_program(program)
         tasks.cancel_scope.cancel()
     assert requests == [["watch"], ["send"]] * 2
+
+
+@pytest.mark.parametrize("method", ["spawn", "forkserver"])
+async def test_a_client_works_in_a_process_that_is_not_forked(server, method):
+    server.items = [{"key": "/kv/a", "value": "1"}]
+    program = f"""
+        import multiprocessing, operator
+        with client, multiprocessing.get_context({method!r}).Pool(1) as pool:
+            item = client.get("a")
+            assert item and pool.apply(operator.methodcaller("get", "a"), (client,)) == item
+    """
+    await run_program(program, server.settings)
+
+
+async def test_what_belongs_to_one_process_says_what_to_pass_instead(server):
+    program = """
+        import dataclasses, pickle
+        from tiercast import aio
+        @dataclasses.dataclass
+        class Shop:
+            port: int = 1
+        def advise(value):
+            try:
+                pickle.dumps(value)
+            except TypeError as error:
+                return str(error).partition("; ")[2]
+        with client.lease() as lease, client.watch("a") as watch, client.settings("a/", Shop, allow_empty=True) as shop:
+            assert {advise(one)[:15] for one in (lease, watch, client.lock("job"))} == {"pass the client"}
+            assert advise(shop).startswith("pass its `current`")
+        for one in (tiercast.Local("/a"), portable.Local("/a"), aio.Local("/a"), aio.Client(client)):
+            assert type(pickle.loads(pickle.dumps(one))) is type(one)
+    """
+    await run_program(program, server.settings)
+
+
+async def test_the_end_of_a_with_block_ends_the_watches_of_every_client_without_a_warning(server):
+    program = """
+        import asyncio
+        from tiercast import aio
+        for one in (client, tiercast.Local("/a"), portable.Local("/a")):
+            with one as entered:
+                watch = entered.watch("a")
+            assert entered is one and list(watch) == []
+        async def main():
+            for one in (aio.Client(client), aio.Local("/a")):
+                async with one as entered:
+                    watch = entered.watch("a")
+                assert [changes async for changes in watch] == []
+        asyncio.run(main())
+    """
+    await run_program(program, server.settings)

@@ -142,6 +142,12 @@ class Local:
         """End the watches of this client."""
         closable.close_watches(self)
 
+    def __enter__(self) -> Local:  # noqa: PYI034 Python 3.9 has no `Self`
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
     def read(self, key: str, *, prefix: bool = False) -> LocalKeys:
         """Return one key or all keys with a prefix, together with the revision and the age of the local copy."""
         keys = json.loads(runtimes.run(agent.read(runtimes.BLOCKING, self.path, _validate_key(key), prefix=prefix)))

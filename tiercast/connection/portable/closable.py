@@ -8,13 +8,13 @@ import weakref
 from collections.abc import Callable, Generator
 from typing import Any, TypeVar
 
-from . import runtimes
+from . import ownership, runtimes
 
 _T = TypeVar("_T")
 _watches: weakref.WeakValueDictionary[int, Closable] = weakref.WeakValueDictionary()
 
 
-class Closable(abc.ABC):
+class Closable(ownership.Untransferable, abc.ABC):
     """A watch of either runtime, which ends when its client is closed."""
 
     def __init__(self, client: object) -> None:

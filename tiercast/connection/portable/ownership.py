@@ -20,7 +20,7 @@ import socket
 import sys
 import weakref
 from collections.abc import Callable
-from typing import Generic, TypeVar
+from typing import Generic, NoReturn, TypeVar
 
 _T = TypeVar("_T")
 _Socket = TypeVar("_Socket", bound=socket.socket)
@@ -44,6 +44,15 @@ def current_process() -> object:
     if not _marker[0]:
         _marker[0] = _generation[0] = inherited % 255 + 1
     return os.getpid(), _marker[0]
+
+
+class Untransferable:
+    """Tells a program what to do instead of passing this object to a process that is not forked."""
+
+    _INSTEAD = "pass the client, and create the object in that process"
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError(f"a {type(self).__name__} object cannot be passed to another process; {self._INSTEAD}")
 
 
 class Owner:
