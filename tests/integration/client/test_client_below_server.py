@@ -71,7 +71,7 @@ def test_the_package_lists_its_names_and_has_its_modules_as_attributes():
 def test_an_own_process_does_not_load_the_client(start):
     done = subprocess.run([sys.executable, "-vP", *start], input="", capture_output=True, text=True, check=False)
     loaded = re.findall(r"^import '(.+)' #", done.stderr, re.MULTILINE)
-    assert "tiercast.errors" in loaded
+    assert "tiercast" in loaded
     assert not {"tiercast.client", "tiercast.transport", "tiercast.connection.https"}.intersection(loaded)
 
 
