@@ -41,7 +41,9 @@ class TokenOptions(msgspec.Struct, frozen=True):
     has_fixed_end: bool = True
 
 
-def validate_ttl(seconds: float, most: float, example: str = "--ttl 12h or --ttl 90d") -> float:
+def validate_ttl(
+    seconds: float, most: float = limits.TOKEN_TTL_MAX_S, example: str = "--ttl 12h or --ttl 90d"
+) -> float:
     """Validate and return a token's lifetime in seconds. Raises `UsageError` if the lifetime is below `TTL_MIN_S`
     or above `most`. `example` is the option that the error's hint suggests.
     """
@@ -154,9 +156,7 @@ async def create(
         )
     domain = stored_accounts.resolve_managed_domain(ctx, caller, request.domain)
     token_scopes = _scopes_for_new_token(request.scopes, caller.person)
-    ttl_s = validate_ttl(
-        limits.TOKEN_TTL_S if request.ttl_s is msgspec.UNSET else request.ttl_s, limits.TOKEN_TTL_MAX_S
-    )
+    ttl_s = limits.TOKEN_TTL_S if request.ttl_s is msgspec.UNSET else validate_ttl(request.ttl_s)
     note = stored_accounts.validate_note(request.note)
     public = enroll.parse_csr(request.request_pem)[0] if request.request_pem else b""
     async with ctx.lock_for_change():
@@ -177,17 +177,8 @@ async def create(
             )
         if not request.scopes and rank is not accounts.Rank.ADMINISTRATOR:
             token_scopes = _without_added_rights(token_scopes)
-        has_fixed_end = request.ttl_s is not msgspec.UNSET or bool(public)  # no use can extend a certificate
-        wanted = TokenOptions(
-            person,
-            accounts.Kind.API,
-            ttl_s,
-            rank,
-            token_scopes,
-            note,
-            has_certificate=bool(public),
-            has_fixed_end=has_fixed_end,
-        )
+        is_fixed = request.ttl_s is not msgspec.UNSET or bool(public)  # no use can extend a certificate
+        wanted = TokenOptions(person, accounts.Kind.API, ttl_s, rank, token_scopes, note, (), bool(public), is_fixed)
         record, token, operations = await build_token(ctx, caller, wanted)
         text = f"created token {record.id} for {person.name}@{domain} with the role {rank.label}"
         if added is not None:

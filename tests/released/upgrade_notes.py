@@ -28,6 +28,7 @@ CHANGED_DEFAULTS = {
     ".folder: object, required": ".folder: object, left out where unset",
     ".writes[].revision: int, required": ".writes[].revision: int, left out where unset",
     ".stages: list, default []": ".stages: list, left out where unset",
+    ".ttl_s: float, default 7776000.0": ".ttl_s: float, left out where unset",
     ".stage_s: float, default 30.0": ".stage_s: float, left out where unset",
 }
 """The lines of released formats whose unsafe default has changed, with their successors."""

@@ -242,6 +242,7 @@ def token() -> None:
 @click.option(
     "--ttl",
     type=options.Duration(),
+    default="90d",
     help="Make the token expire after this time, even while it is in use [default: after 90 days without use].",
 )
 @click.option(
@@ -278,7 +279,7 @@ def create(  # noqa: PLR0913 one parameter per option
     *,
     name: str | None,
     domain: str,
-    ttl: float | None,
+    ttl: float,
     role: str,
     scopes: tuple[str, ...],
     note: str,
@@ -292,7 +293,7 @@ def create(  # noqa: PLR0913 one parameter per option
     """
     console = session.current()
     body: dict[str, object] = {"name": name or "", "domain": domain, "role": role, "scopes": scopes, "note": note}
-    if ttl is not None:
+    if click.get_current_context().get_parameter_source("ttl") is not click.core.ParameterSource.DEFAULT:
         body["ttl_s"] = ttl
     if folder is not None:
         body["request_pem"] = program_files.signing_request(folder)
