@@ -13,7 +13,7 @@ import msgspec
 
 from coordinator.keys import relay_grants
 from coordinator.keyspace import folder_keys, history_recorder
-from coordinator.keyspace.stages import withdrawals
+from coordinator.keyspace.stages import record, withdrawals
 from coordinator.request import context
 from coordinator.state import holds, keys
 from coordinator.store import port
@@ -44,6 +44,8 @@ class Publisher:
         self._restart = anyio.CancelScope()
         self._grants = relay_grants.Grants(ctx)
         self._has_grants = False
+        self._trial_sites: dict[bytes, dict[str, int]] = {}
+        """For each folder on trial, its sites with the revisions at which they have got the change."""
         term = 0 if ctx.leadership is None else ctx.leadership.term
         self._signer = origin.Signer(0, term, lambda kind, payload: ctx.signer.sign(kind, payload))  # noqa: PLW0108 the key is rotated
         if ctx.kv is not None:
@@ -181,6 +183,32 @@ class Publisher:
         self._signer.withdrawals = new
         self._sign_again([site for site in old.keys() | new.keys() if site in sites and old.get(site) != new.get(site)])
 
+    def _update_heads(self, source: origin.Origin, events: Iterable[port.Event]) -> list[names.SiteName]:
+        """Take in the events that concern the heads, and return the sites that must get a new one at once."""
+        marked: list[names.SiteName] = []
+        for event in events:
+            if event.item.key == keys.KV_PURGED:  # a site without a deletion learns of it when it is confirmed
+                source.last_purge = event.item.mod_revision
+            elif event.item.key.startswith(keys.KV_STAGED):
+                marked += self._update_trials(event.item, is_deleted=event.deleted)
+        source.confirm(marked)
+        return marked
+
+    def _update_trials(self, item: port.KeyValue, *, is_deleted: bool = False) -> list[names.SiteName]:
+        """Follow the record of a staged change, and return the sites whose heads change. The record comes from the
+        same events as the values, so no site gets them without their mark.
+        """
+        folder, trials = keys.folder_of_record(item.key), self._signer.trials
+        old, new = self._trial_sites.pop(folder, {}), {} if is_deleted else record.Stored(item).record.trial_sites
+        if new:
+            self._trial_sites[folder] = new
+        changed = {site for site, _ in old.items() ^ new.items()}
+        for site in changed:
+            others = tuple(one for one in trials.pop(site, ()) if one.folder != folder)
+            if own := others + ((messages.Trial(folder, new[site]),) if site in new else ()):
+                trials[site] = own
+        return [site for site in map(names.SiteName, changed) if site in self._sites]
+
     def _sign_again(self, sites: list[names.SiteName]) -> None:
         if self.origin is not None:
             self.origin.confirm(sites)
@@ -213,6 +241,9 @@ class Publisher:
                         return
                     purges = history_recorder.with_prefix(batch.reset.items, keys.KV_PURGED)
                     built.last_purge = max((item.mod_revision for item in purges), default=0)
+                    self._trial_sites, self._signer.trials = {}, {}
+                    for item in history_recorder.with_prefix(batch.reset.items, keys.KV_STAGED):
+                        self._update_trials(item)
                     self.origin = built
                 if (source := self.origin) is None:
                     return
@@ -226,9 +257,7 @@ class Publisher:
                 if self.origin is not source:
                     return
                 affected = source.commit(prepared, batch.revision)
-                for event in batch.events:
-                    if event.item.key == keys.KV_PURGED:  # a site without a deletion learns of it when it is confirmed
-                        source.last_purge = event.item.mod_revision
+                affected.update(self._update_heads(source, batch.events))
                 for site in affected if batch.reset is None else sites:
                     self.service.notify_paced(site)
 

@@ -46,6 +46,10 @@ class LastListings(dict[names.ServerId, set[str]]):
     """The folders for which each server has listed programs to this leader."""
 
 
+class Stopping(set[names.ServerId]):
+    """The servers whose last response to this leader has announced their shutdown."""
+
+
 class Survey:
     """The responses of the servers to which a part of a prefix is published, for the keys at a store revision."""
 
@@ -126,7 +130,8 @@ class Survey:
                 self._remember(server, response)
 
     def _remember(self, server: names.ServerId, response: reader_table.ServerReaders) -> None:
-        listings = self._ctx.component(LastListings)
+        listings, stopping = self._ctx.component(LastListings), self._ctx.component(Stopping)
+        (stopping.add if response.is_stopping else stopping.discard)(server)
         kept = (
             one
             for one in listings.get(server, ())
@@ -155,6 +160,13 @@ class Survey:
                     state = _state(response, one.state)
                     yield msgspec.structs.replace(one, host=name, server=name, site=site, state=state)
 
+    def stopped_servers(self) -> tuple[str, ...]:
+        return self._names(self._ctx.component(Stopping) & self.servers.keys())
+
+    def rescued_servers(self) -> dict[str, str]:
+        """Return the servers that have given up a trial, with their causes."""
+        return {self.servers[key].name: one.content.rescue for key, one in self._known().items() if one.content.rescue}
+
     def incomplete_servers(self) -> tuple[str, ...]:
         """Return the reachable servers that may have programs which `programs` lacks."""
         partial = {server for server, one in self._known().items() if one.content.collecting_s or one.content.overflow}
@@ -182,6 +194,6 @@ class Survey:
 
 
 def _state(response: _Response, state: str) -> str:
-    """A program's verdict on a copy from before a restore says nothing about the current keys."""
+    """A program's verdict on a copy from before a restore, or after a rescue, says nothing about the current keys."""
     is_verdict = state in {readers.CURRENT, readers.REJECTED, readers.CALLBACK_FAILED}
-    return readers.WAITING if is_verdict and not response.has_keys else state
+    return readers.WAITING if is_verdict and (not response.has_keys or response.content.rescue) else state

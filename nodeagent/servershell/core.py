@@ -74,6 +74,9 @@ class Shell:
     agent.
     """
 
+    owes_goodbye: Callable[[], bool] = bool
+    """Returns whether the coordinator must learn of a shutdown before it begins. The caller sets the function."""
+
     def __init__(
         self,
         me: subscriber.Me,
@@ -442,6 +445,8 @@ class Shell:
             case events.WakeDormantWorker(name):
                 self.nodes[name].dormancy.end()
                 return list(self._send_ack_if_changed())
+            case events.StopNodes() if self.owes_goodbye():
+                return [events.SayGoodbye()]
             case events.StopNodes():
                 self.workers.stop()
                 return []

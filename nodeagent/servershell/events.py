@@ -290,6 +290,10 @@ class FailoverDecisionsReceived(msgspec.Struct, frozen=True):
     decisions: activity.Decisions
 
 
+class SayGoodbye(msgspec.Struct, frozen=True):
+    """Tells the caller to announce the server's shutdown, and then to repeat `StopNodes`."""
+
+
 class AllStopped(msgspec.Struct, frozen=True):
     """Every worker process has stopped, so the agent may exit."""
 
@@ -305,6 +309,7 @@ NodeOutput = (
     | UnconfirmedStarted
     | RenewCertificate
     | FailoverDecisionsReceived
+    | SayGoodbye
     | AllStopped
     | ReadClock
     | AskPeers

@@ -373,12 +373,20 @@ class ServerShell:
         tasks.start_soon(disks.run)
         tasks.start_soon(self._keys.run, disks.report_failed_write)
         tasks.start_soon(self._saved_settings.run)
-        tasks.start_soon(
-            self._readers.announce_failures, lambda: self._upward.ask(operations.SETTINGS_FAILED.name, b"")
-        )
+        tasks.start_soon(self._readers.announce_failures, self._request_survey)
+        tasks.start_soon(self._readers.trials.run, lambda: self.machine.subscriber.freshness.interval_s)
+        self.machine.owes_goodbye = self._readers.trials.owes_goodbye
         tasks.start_soon(self._writes.run, disks.report_failed_write)
         on_problem = functools.partial(self._listener_warning.set_problem, "keys")
         tasks.start_soon(self._window.serve_other_users, str(self._layout.keys_socket), on_problem)
+
+    async def _request_survey(self) -> None:
+        """Make the running staged changes ask this site about its programs."""
+        await self._upward.ask(operations.SETTINGS_FAILED.name, b"")
+
+    async def _say_goodbye_and_stop(self) -> None:
+        await self._readers.trials.say_goodbye(self._request_survey)
+        self.stop()
 
     async def _upgrade(self) -> None:
         if self._upgrader is not None:
@@ -635,6 +643,8 @@ class ServerShell:
     def _perform_request_output(self, output: object) -> None:
         if isinstance(output, events.FailoverDecisionsReceived | requests.RequestReceived):
             self._tasks.start_soon(self._respond, output)
+        elif isinstance(output, events.SayGoodbye):
+            self._tasks.start_soon(self._say_goodbye_and_stop)
         else:
             self._perform_deferral_output(output)
 

@@ -112,7 +112,7 @@ from tiercast_core.propagation import bundles, holdings, interim, needs, revisio
 from tiercast_core.propagation.child import prepared_body
 from tiercast_core.propagation.failover import records as failover_records
 from tiercast_core.propagation.keys import messages as key_messages
-from tiercast_core.propagation.keys import reader_table, site_table
+from tiercast_core.propagation.keys import reader_table, site_table, trials
 from tiercast_core.propagation.keys import records as key_records
 from tiercast_core.propagation.outbox import messages as outbox_messages
 from tiercast_core.propagation.parent import restart_permits
@@ -187,6 +187,7 @@ _MSGPACK: dict[str, Any] = {
     "forwarded write": key_messages.Write,
     "forwarded write result": key_messages.Written,
     "published keys record": key_records.Record,
+    "settings on trial at a server": trials.Stored,
     "outbox hello": outbox_messages.Hello,
     "outbox batch": outbox_messages.Batch,
     "outbox receipt": outbox_messages.Receipt,

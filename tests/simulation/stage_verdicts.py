@@ -3,7 +3,7 @@ of roles and `kv exec`, the agents' tables, the choice of sites, the start of a 
 
 Each site has one program, with one unrelated crash a day and one lasting fault a year. Programs without such a fault
 behave alike, so two of them stand for the others of their stage. A batch worker also ends by itself after each run,
-and a pilot may lose its connection.
+and a pilot may shut down.
 
     python -m tests.simulation.stage_verdicts SEEDS
 """
@@ -18,7 +18,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from coordinator.keyspace.stages import observations, record, selection, starts, verdicts
+from coordinator.keyspace.stages import absences, observations, record, selection, starts, verdicts
 from coordinator.settings.staged import controller
 from tiercast.api import readers, staged_changes
 from tiercast.common import limits
@@ -217,7 +217,7 @@ class Change:
     ):
         rng, (self.differences, planned) = random.Random(seed), plan(sites)
         self.kind, self.programs, stages = KINDS[seed % len(KINDS)], {}, []
-        self.offline, batch_s = set(), math.inf
+        self.offline, self.stopped, batch_s = set(), set(), math.inf
         if is_batch:  # only a program that reads the keys itself can end without being restarted for that
             self.kind, batch_s = KINDS[2 + seed % 2], rng.choice(BATCHES_S)
         behaviour = draw_behaviour(rng, max(stage_s, limits.PROBATION_S) if self.kind in KINDS[:2] else stage_s)
@@ -241,7 +241,9 @@ class Change:
             one.run_until(self.now)
         found = [reader for one in programs if one.site not in self.offline for reader in one.list_readers(self.now)]
         roles = {(one.site, one.name): observations.Role("till") for one in programs if one.is_role}
-        return observations.Observation(self.now, found, self.offline, offline_sites=self.offline, roles=roles)
+        return observations.Observation(
+            self.now, found, self.offline, offline_sites=self.offline, roles=roles, stopped=self.stopped
+        )
 
     def begin_stage(self):
         """Return a verdict if the stage cannot begin."""
@@ -269,10 +271,11 @@ class Change:
         while True:
             number = self.record.change.stage
             if (verdict := self.begin_stage()) is None:
-                self.offline |= set(self.record.change.reached_sites) if loses_pilot and number == 1 else set()
+                if loses_pilot and number == 1:
+                    self.offline = self.stopped = set(self.record.change.reached_sites)
                 verdict = self.run_stage()
-            if verdict.kind is verdicts.Kind.REPLACE:
-                change = selection.replace_pilots(self.record.change, verdict.sites, self.differences, self.offline)
+            if verdict.kind is verdicts.Kind.ABSENT:
+                change = absences.decide(self.record.change, verdict, self.differences, self.offline)
                 self.record, last_stage = msgspec.structs.replace(self.record, change=change), last_stage + 1
             elif verdict.kind is not verdicts.Kind.PASS or number == last_stage or self.record.change.is_in_last_stage:
                 return verdict

@@ -34,7 +34,7 @@ def test_a_batch_worker_stops_a_change_that_it_rejects_or_cannot_start_with(numb
     assert stage_verdicts.count_passes(numbers[: len(numbers) // 4], 100, draw, is_batch=True) == 0
 
 
-def test_a_pilot_that_disconnects_neither_takes_a_good_change_back_nor_lets_a_wrong_one_pass(numbers):
+def test_a_pilot_that_shuts_down_neither_takes_a_good_change_back_nor_lets_a_wrong_one_pass(numbers):
     few = numbers[: len(numbers) // 10]
     assert stage_verdicts.count_returns(few, 100, loses_pilot=True) <= 0.01 * len(few)
     assert stage_verdicts.count_passes(few, 100, stage_verdicts.draw_certain_failure, loses_pilot=True) == 0

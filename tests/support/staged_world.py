@@ -23,6 +23,8 @@ class World(site_world.World):
     def __init__(self, monkeypatch):
         super().__init__()
         self.offline, self.seen = set(), {site: [] for site in BRANCHES}
+        self.stopped = set()
+        """The offline sites that have announced their shutdown."""
         self.reads = "/kv/till/"
         self.pauses_at = lambda _site, _values: False
         """Whether a till has not answered yet."""
@@ -53,6 +55,7 @@ class World(site_world.World):
         return observations.Observation(
             requested_at, programs, offline, offline_sites=self.offline, is_system_frozen=surveys.is_system_frozen(ctx),
             invalid_sites=ctx.kv.owned.table_of(folder.encode()).invalid_sites,
+            stopped={f"{site}-a" for site in self.stopped},
         )  # fmt: skip
 
     async def start(self, values, stages=("site:b1", "2"), *, schema=None, sections=None, code="", **how):

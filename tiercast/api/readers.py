@@ -200,6 +200,8 @@ class Reader(msgspec.Struct, frozen=True, kw_only=True):
     """
     overridden: tuple[tuple[str, int | None], ...] | msgspec.UnsetType = msgspec.UNSET
     """The keys that an inherited variable overrides, if there are any, as in `Ack`."""
+    is_presumed: bool = False
+    """Whether the role only has the right to read the folder, and is not known to do so."""
 
     def list_ignored(self, since: int = 0, key: str = "") -> list[str]:
         """Return the keys whose values the program does not get, if they have changed since a revision or are `key`."""

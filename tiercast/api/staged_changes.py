@@ -76,9 +76,11 @@ class Stage(msgspec.Struct, frozen=True, kw_only=True):
     added: tuple[str, ...] = ()
     """Those of `sites` that the selector has not chosen. They try values that no chosen site gets."""
     is_required: bool = False
-    """Whether the stage waits for its own sites, instead of replacing them, if they all go offline."""
+    """Whether the stage waits for its own sites, instead of replacing them, if they all shut down."""
     delivered: float = 0.0
     """When the sites were given the change, in seconds since 1970."""
+    left: tuple[str, ...] = ()
+    """Those of `sites` that have gone offline with the change before they could confirm it."""
 
 
 class Outcome(msgspec.Struct, frozen=True, kw_only=True):

@@ -152,6 +152,7 @@ PUBLISHED_BYTES = 64 * 1024 * 1024  # keys and values of one site; each of its s
 PUBLISHED_KEYS = 100_000  # of one site; each costs about 500 bytes of memory on every server
 PUBLISHED_PREFIXES = 32  # every signed snapshot lists them all
 PUBLISHED_PART_BYTES = 64 * 1024  # in flight on one connection, and so the most that can queue ahead of a revision
+TRIAL_SILENCE_S = 30.0  # a site that is cut off for this long gives up its trial of settings; a failover is quicker
 PUBLISHED_CONFIRM_S = 5.0  # between two signed confirmations of unchanged keys
 UPWARD_PREFIXES = 16  # in `keys.report`, and again in `keys.outbox`; every receipt lists them all
 UPWARD_POOL_BYTES = KV_QUOTA_BYTES // 2  # for the keys that servers write, so that users' keys always have room

@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 
 from coordinator.keyspace.stages import observations, record, selection
 from tiercast.api import readers, staged_changes
+from tiercast_core import role
 from tiercast_core.propagation.keys import program_hosts
 
 REPEAT_S: Final = 600.0  # two failures within this time are no coincidence
@@ -32,10 +33,11 @@ class Condition(enum.Enum):
     REJECTING = "rejecting"
     RESTLESS = "restarted twice in the last ten minutes"
     OVERRIDING = "overriding a changed key with a variable"
+    STARTING = "still starting"
     READY = "ready"
 
 
-IMPAIRED: Final = Condition.REJECTING, Condition.RESTLESS, Condition.OVERRIDING
+IMPAIRED: Final = Condition.REJECTING, Condition.RESTLESS, Condition.OVERRIDING, Condition.STARTING
 """Such a site can still show that a fix works."""
 ABSENT: Final = Condition.FROZEN, Condition.INVALID, Condition.OFFLINE
 _FAILING: Final = observations.REPORTING | {readers.FAILED}
@@ -78,8 +80,10 @@ def take(
     concerned = [one for one in present if one.site not in left_out and _reads_change(one, folder, differences)]
     reporting = [one for one in concerned if one.state in observations.REPORTING]
     confirming = {process(one) for one in reporting if one.state == readers.CURRENT}
-    unwell = [one for one in reporting if not _works(one) and not (one.expires_s and process(one) in confirming)]
     recovering = {one for one in concerned if _is_recovering(one, failed_changes)}
+    starting = {one for one in reporting if _is_starting(one)} - recovering
+    unwell = [one for one in reporting if not (_works(one) or one in starting)]
+    unwell = [one for one in unwell if not (one.expires_s and process(one) in confirming)]
     bystanders = (one for one in set(present).difference(concerned) if one.role)
     unconfirmed = {process(one): one.site for one in (*unwell, *bystanders) if one not in recovering}
     faults = [(one, fault) for one in concerned for fault in _find_habits(seen.identify_failures(one), failed_changes)]
@@ -90,7 +94,7 @@ def take(
     restless = {program(one): one.site for one in restarting} | crashing
     trusted = [one for one in concerned if process(one) not in unconfirmed]
     resting = {one for one in trusted if one.state == readers.FAILED and program(one) in crashing}  # between two runs
-    absent = recovering | resting
+    absent = recovering | resting | starting
     witnesses = {program(one): one for one in trusted if one.state == readers.CURRENT or one in absent}
     steady = {one.site for digest, one in witnesses.items() if digest not in restless}
     witnesses |= {process(one): one for one in unwell if one.state in observations.REJECTIONS}
@@ -105,6 +109,7 @@ def take(
         Condition.REJECTING: {one.site for one in unwell},
         Condition.RESTLESS: differences.keys() - steady,
         Condition.OVERRIDING: {one.site for one in concerned if _overrides_change(one, folder, differences)},
+        Condition.STARTING: {one.site for one in starting},
     }
     waiting = [one for one in unwell if one.state == readers.WAITING]
     is_complete = not (seen.incomplete or seen.lacks_clients)
@@ -115,7 +120,7 @@ def take(
         crashing | {fault: one.site for one, fault in faults},
         {program(one): one.site for one in trusted if one.role},
         {site: next((one for one in found if site in found[one]), Condition.READY) for site in differences},
-        is_complete and all(one.postponed for one in waiting),
+        is_complete and not starting and all(one.postponed for one in waiting),
         {one.site for one in (*waiting, *recovering) if not one.postponed} - set(seen.offline_sites),
         bool(waiting or witnesses.keys() - unconfirmed.keys()),
         any(one.state in _FAILING for one in concerned),
@@ -124,6 +129,15 @@ def take(
 
 def _works(one: readers.Reader) -> bool:
     return one.state == readers.CURRENT and not (one.role and one.ready_s is None)
+
+
+def _is_starting(one: readers.Reader) -> bool:
+    """Recognise a role that is known to read the folder, and has shown neither that it works nor that it does not."""
+    if one.role_health != role.Health.PROGRESSING or one.ready_s is not None or one.state in observations.REJECTIONS:
+        return False
+    failures = zip(one.failed_ago_s, itertools.chain(one.failure_causes, itertools.repeat("")), strict=False)
+    crashes = sum(age_s <= REPEAT_S and cause != program_hosts.COMPLETED for age_s, cause in failures)
+    return crashes < 2 and not one.is_presumed
 
 
 def _reads_change(one: readers.Reader, folder: str, differences: selection.Differences) -> bool:

@@ -61,6 +61,10 @@ class Observation(NamedTuple):
     """For how long a server may still list further programs, because it or the coordinator has just started."""
     ended_clients: Collection[bytes] = ()
     """The clients of the coordinator whose first process has ended with the change."""
+    stopped: Collection[str] = ()
+    """Those of `offline` that have announced their shutdown."""
+    rescued: Mapping[str, str] = types.MappingProxyType({})
+    """Those of `offline` that are connected, but have returned to the earlier values, each with `Trial.rescue`."""
 
     def role_of(self, one: readers.Reader) -> Role:
         return self.roles.get((one.server, one.role)) or Role(one.role)

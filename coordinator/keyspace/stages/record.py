@@ -82,6 +82,17 @@ class Record(msgspec.Struct, frozen=True):
     undone_at: int = 0
     """The revision at which it went back. That transaction stores it as 0."""
 
+    @property
+    def trial_sites(self) -> dict[str, int]:
+        """The sites that have the change of an early stage and have not passed it, each with its `deliveries` entry."""
+        change = self.change
+        stages = () if change.is_written else enumerate(zip(change.stages, self.deliveries, strict=False), 1)
+        return {
+            site: first
+            for number, (stage, first) in stages
+            for site in (stage.sites if number == change.stage else stage.left)
+        }
+
     def with_change(self, **fields: object) -> Record:
         return msgspec.structs.replace(self, change=msgspec.structs.replace(self.change, **fields))
 

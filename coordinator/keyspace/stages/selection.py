@@ -15,18 +15,14 @@ import math
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
-import msgspec
-
 from coordinator.keyspace.sites import evaluation, sections
 from tiercast import errors
 from tiercast.api import staged_changes
-from tiercast.common import wording
 from tiercast_core import names
 from tiercast_core.document import rollout_settings
 
 OWN_SITES: Final = 2  # that the first stage may add for their own values, or a tenth of all sites if that is more
 UNTRIED: Final = "with values that no earlier stage tries"
-_SITE_FIELDS: Final = "sites", "added"
 LABEL_SITES: Final = 5  # that the second stage may have for their labels, or its own size if that is more
 
 
@@ -99,7 +95,7 @@ def choose(
             )
         selected = set(chosen)
         if not stages:
-            chosen += _cover(left, differences, chosen)
+            chosen += cover(left, differences, chosen)
             chosen = chosen or list(left)[:1]
             own_sites = _cover_own(left, differences, chosen)
             chosen += own_sites if len(own_sites) <= max(OWN_SITES, len(matches) // 10) else []
@@ -110,43 +106,6 @@ def choose(
             left = {site: None for site in left if site not in taken}
     rest = tuple(sorted(differences.keys() - taken))
     return (*stages, staged_changes.Stage(selector=rollout_settings.REST, sites=rest))
-
-
-def replace_pilots(
-    change: staged_changes.Change, lost: Collection[str], differences: Differences, offline: Collection[str]
-) -> staged_changes.Change:
-    """Let other sites try what the `lost` sites of the current early stage were to try. If those have the change, they
-    keep it and their stage ends. Otherwise, they wait for the last stage.
-    """
-    replace, index = msgspec.structs.replace, change.stage - 1
-    before, own, later = change.stages[:index], change.stages[index], change.stages[index + 1 :]
-    unready = (site for cause, sites in change.left_for_last.items() if cause != UNTRIED for site in sites)
-    unfit = {*lost, *offline, *unready}
-    spare = [site for one in later for site in one.sites if site in differences and site not in unfit]
-    kept = [site for site in own.sites if site not in lost]
-    trying = [site for site in (*change.reached_sites, *kept) if site in differences and site not in lost]
-    added = tuple(sorted(_cover(spare, differences, trying) or ([] if kept else spare[:1])))
-    *early, last = (
-        replace(one, **{name: tuple(site for site in getattr(one, name) if site not in added) for name in _SITE_FIELDS})
-        for one in later
-    )
-    text = f"{wording.listing(sorted(lost))} went offline"
-    if change.is_delivered:
-        before += (replace(own, result=text),)
-        own = staged_changes.Stage(selector=own.selector, sites=added, added=added)
-    else:
-        last = replace(last, sites=tuple(sorted({*last.sites, *lost})))
-        own = replace(own, sites=tuple(sorted((*kept, *added))), added=(*filter(kept.__contains__, own.added), *added))
-    left = {cause: tuple(site for site in sites if site not in added) for cause, sites in change.left_for_last.items()}
-    left["offline"] = (*left.get("offline", ()), *(() if change.is_delivered else sorted(lost)))
-    return replace(
-        change,
-        stages=(*before, *(one for one in (own, *early) if one.sites), last),
-        stage=len(before) + 1,
-        is_delivered=False,
-        left_for_last={cause: sites for cause, sites in left.items() if sites},
-        warnings=(*change.warnings, f"{text}; {wording.listing(added) or 'no other site'} will try the change instead"),
-    )
 
 
 def find_absent_pilots(
@@ -182,7 +141,7 @@ def _spread(sites: Iterable[str], differences: Differences, count: int) -> list[
     return sorted(ranks, key=ranks.__getitem__)[:count]
 
 
-def _cover(sites: Iterable[str], differences: Differences, chosen: Iterable[str]) -> list[str]:
+def cover(sites: Iterable[str], differences: Differences, chosen: Iterable[str]) -> list[str]:
     """Return further sites, which try the shared values that the chosen ones do not get."""
     tried, added = set[Difference]().union(*(differences[site] for site in chosen)), []
     for site in sorted(sites, key=lambda one: -len(_shared(differences[one]))):

@@ -29,6 +29,7 @@ class StageStart:
         self._record, self._began_at, self._evaluator = stored, now, verdicts.StageEvaluator(stored, now, wall)
         sites = *change.stages[change.stage - 1].sites, *[record.CLIENTS] * change.is_in_last_stage
         self._differences = {site: differences.get(site, frozenset()) for site in sites}
+        self._absence_due_at = now
 
     def observe(self, seen: observations.Observation, now: float, wall: float) -> verdicts.Verdict | record.Record:
         """Return a verdict that does not pass, or the record with which the stage is to be delivered."""
@@ -44,13 +45,14 @@ class StageStart:
         unready, waited_s = set() if change.is_in_last_stage else self._differences.keys() - ready, now - self._began_at
         is_blocked = bool(unready) and (change.stage == 1 or not ready)
         offline = unready.intersection(seen.offline_sites) if waited_s >= verdicts.OFFLINE_S else ()
-        if offline and not seen.collecting_s and (replacement := verdicts.ask_to_replace(change, offline)):
-            return replacement
+        sites = wording.listing(f"{site} ({baseline.conditions[site].value})" for site in sorted(unready))
+        text = f"healthy programs at {sites}" if unready else "the programs' reports"
+        if is_blocked and waited_s >= verdicts.GRACE_S:
+            return verdicts.Verdict(verdicts.Kind.TIME_OUT, f"timed out waiting for {text}")
+        if offline and not seen.collecting_s and now >= self._absence_due_at:
+            self._absence_due_at = now + verdicts.OFFLINE_S
+            return verdicts.Verdict(verdicts.Kind.ABSENT, text, sites=tuple(sorted(offline)))
         if is_blocked or (waited_s < SETTLE_S and (unready or not baseline.is_settled)):
-            sites = wording.listing(f"{site} ({baseline.conditions[site].value})" for site in sorted(unready))
-            text = f"healthy programs at {sites}" if unready else "the programs' reports"
-            if is_blocked and waited_s >= verdicts.GRACE_S:
-                return verdicts.Verdict(verdicts.Kind.TIME_OUT, f"timed out waiting for {text}")
             return verdicts.Verdict(verdicts.Kind.WAIT, text)
         return _add_baseline(self._record, baseline, unready, wall)
 

@@ -9,7 +9,7 @@ Invariants:
 - One failure makes a program suspect. A rejection or a second failure takes the change back, unless the program had the
   same fault with the previous values.
 - An early stage passes only if each of its sites has a witness that has passed, and no witness so far is suspect.
-- A stage does not wait for its deadline if a program that nobody restarts is down.
+- A stage does not wait for its deadline if a program that nobody restarts is down, or a site has fallen silent.
 - The deadline moves once for a suspect, a batch worker and `restart_when`, and for each replica that awaits a turn.
 """
 
@@ -17,21 +17,21 @@ import collections
 import enum
 import itertools
 import math
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 import msgspec
 
 from coordinator.keyspace.stages import baselines, observations, record
-from tiercast.api import readers, staged_changes
+from tiercast.api import readers
 from tiercast.common import durations, limits, wording
 from tiercast_core import role
-from tiercast_core.propagation.keys import live_turns, program_hosts
+from tiercast_core.propagation.keys import live_turns, program_hosts, trials
 from tiercast_core.settings import turn_progress
 
 GRACE_S: Final = 300.0  # after the stage time, until the stage times out
 SUSPECT_S: Final = 120.0  # the run with which a program shows that its one failure was bad luck
-OFFLINE_S: Final = 10.0  # for a pilot to reconnect, before it is replaced
+OFFLINE_S: Final = 10.0  # for a pilot that has shut down, or does not have the change yet, before it is replaced
 NOT_READY: Final = "not ready when their stage began"
 
 
@@ -42,8 +42,8 @@ class Kind(enum.Enum):
     TIME_OUT = enum.auto()
     STAY = enum.auto()
     """The last stage is over, and only programs without a veto reject the change or have failed twice."""
-    REPLACE = enum.auto()
-    """An early stage waits only for offline sites, which others can replace."""
+    ABSENT = enum.auto()
+    """An early stage waits only for offline sites. The module `absences` decides what follows from that."""
 
 
 class Verdict(NamedTuple):
@@ -53,7 +53,9 @@ class Verdict(NamedTuple):
     reason: str = ""
     notes: tuple[str, ...] = ()
     sites: tuple[str, ...] = ()
-    """The sites to replace."""
+    """The absent sites."""
+    silent: tuple[str, ...] = ()
+    """Those of them that have the change, and have not announced a shutdown. `reason` describes their silence."""
 
 
 class Status(enum.Enum):
@@ -61,6 +63,7 @@ class Status(enum.Enum):
 
     REJECTING = "an acceptance by {} (the previous values were rejected too)"
     OFFLINE = "{} (offline)"
+    STOPPED = "{} (shut down)"
     FROZEN = "{} (frozen)"
     SUSPECT = "a stable run of {} after a failure"
     MISSING = "a report from {}"
@@ -75,6 +78,11 @@ class Status(enum.Enum):
 
 
 _RANKS: Final = {one: rank for rank, one in enumerate(Status)}
+_AWAY: Final = frozenset({Status.OFFLINE, Status.STOPPED})
+_SILENCES: Final = {
+    trials.CRASHED: "crashed with the change",
+    trials.CUT_OFF: f"lost contact with the coordinator for {limits.TRIAL_SILENCE_S:g}s with the change",
+}
 _Statuses = Mapping[record.Witness, Status]
 _Programs = Mapping[bytes, list[readers.Reader]]
 
@@ -112,8 +120,9 @@ class StageEvaluator:
         """When the list of clients was first complete. Processes that report later do not delay the stage."""
         self._suspects: set[record.Witness] | None = None
         """In the last stage, the suspects at the moment when all other witnesses had first passed."""
-        self._offline_since = math.inf
-        """Since when an early stage has waited only for offline witnesses."""
+        self._away_since: dict[record.Witness, float] = {}
+        """Since when each awaited witness has been offline."""
+        self._absence_due_at = now
         self._missing_since: dict[record.Witness, float] = {}
         self.due_at = now + self._stage_s
         """When the programs that ran with the change at the last observation will have run for long enough."""
@@ -150,10 +159,8 @@ class StageEvaluator:
             return Verdict(
                 Kind.FAIL, f"{_list(lost, programs)} ended or fell silent, and did not return within {limit}"
             )
-        is_stalled = set(awaited.values()) == {Status.OFFLINE}
-        self._offline_since = min(self._offline_since, now) if is_stalled else math.inf
-        if now - self._offline_since >= OFFLINE_S and (replacement := ask_to_replace(self._change, _sites(awaited))):
-            return replacement
+        if (absence := self._find_absence(awaited, seen, now)) and (absence.silent or not is_late):
+            return absence
         if awaited:
             worst = min(awaited.values(), key=_RANKS.__getitem__)
             own = [one for one, status in awaited.items() if status is worst]
@@ -252,6 +259,27 @@ class StageEvaluator:
         }
         return [one for one, since in self._missing_since.items() if now - since >= live_turns.SUCCESSOR_S]
 
+    def _find_absence(self, awaited: _Statuses, seen: observations.Observation, now: float) -> Verdict | None:
+        """Return a verdict if the stage waits only for servers that are not expected back in time."""
+        self._away_since = {one: self._away_since.get(one, now) for one, own in awaited.items() if own in _AWAY}
+        patience_s = {Status.STOPPED: OFFLINE_S, Status.OFFLINE: limits.TRIAL_SILENCE_S}
+        gone = [
+            one
+            for one, since in self._away_since.items()
+            if one.server in seen.rescued or now - since >= patience_s[awaited[one]]
+        ]
+        if not gone or len(gone) < len(awaited) or now < self._absence_due_at:
+            return None
+        self._absence_due_at = now + OFFLINE_S  # a replacement may have come online by then
+        silent = [one for one in gone if awaited[one] is Status.OFFLINE]
+        cause = next((seen.rescued[one.server] for one in silent if one.server in seen.rescued), trials.CUT_OFF)
+        servers = wording.listing(sorted({one.server for one in silent}))
+        silence = f"{servers} {_SILENCES.get(cause, 'returned to the earlier values')}"
+        if self._is_last:
+            return Verdict(Kind.FAIL, silence) if silent else None
+        text, sites = Status.STOPPED.value.format(_list(gone, {})), tuple(sorted(_sites(gone)))
+        return Verdict(Kind.ABSENT, text, silence, sites=sites, silent=tuple(sorted(_sites(silent))))
+
     def _find_failures(self, one: readers.Reader, now: float) -> list[float]:
         """Return the times of a program's failures since its site has got the change."""
         return sorted(now - age_s for age_s in one.failed_ago_s if now - age_s >= self._delivered_at[one.site])
@@ -263,7 +291,7 @@ class StageEvaluator:
     ) -> Status:
         """A program passes when each of its processes from before the stage has passed or left, and one has passed."""
         if witness.server in seen.offline:
-            return Status.OFFLINE
+            return Status.STOPPED if witness.server in seen.stopped else Status.OFFLINE
         own = [
             (one, self._evaluate_process(one, seen, now)) for one in processes if one.state in observations.REPORTING
         ]
@@ -358,7 +386,7 @@ class StageEvaluator:
 
     def _must_wait(self, witness: record.Witness, status: Status, proven: set[str], *, is_late: bool) -> bool:
         """`proven` has the sites of the witnesses that have passed. A witness that is not awaited is named."""
-        is_absent, is_restless = status in {Status.OFFLINE, Status.FROZEN}, status is Status.RESTLESS
+        is_absent, is_restless = status in {*_AWAY, Status.FROZEN}, status is Status.RESTLESS
         if status is Status.PASSED:
             return False
         if not self._is_last:
@@ -366,6 +394,8 @@ class StageEvaluator:
                 return not (is_absent or is_restless)
             return not (is_restless and witness.site in proven)
         has_veto = witness.digest not in self._unconfirmed and witness.digest not in self._crashing
+        if status in _AWAY:  # without an early stage, this one is the trial
+            return has_veto and not proven and len(self._change.stages) == 1
         if is_absent or is_restless or status is Status.REJECTING:
             return False
         if status is Status.MISSING:
@@ -434,8 +464,10 @@ class StageEvaluator:
             quiet = sites - {one.site for one in statuses} - {*seen.frozen, *seen.invalid_sites}
             quiet -= {one.site for one in seen.programs if one.state == readers.CURRENT}
             unproven = Status.UNREADY, Status.UNANSWERED, Status.QUEUED, Status.RESTARTED, Status.ACCEPTED
+            gone = {one.server for one in statuses if statuses[one] in _AWAY}
             gaps |= {
-                "offline, and will get the change after reconnecting: {}": sorted(seen.offline),
+                "offline, and will get the change after reconnecting: {}": sorted(set(seen.offline) - gone),
+                "went offline during the change, and may or may not have it: {}": sorted(gone),
                 "frozen, so not awaited: {}": sorted(sites.intersection(seen.frozen)),
                 "invalid, and keeping their old values: {}": sorted(seen.invalid_sites),
                 "no program has confirmed at {}": sorted(quiet),
@@ -454,14 +486,6 @@ class StageEvaluator:
                 f"{NOT_READY}, and so in the last stage: {{}}": list(self._change.left_for_last.get(NOT_READY, ())),
             }
         return tuple(text.format(wording.listing(found)) for text, found in gaps.items() if found)
-
-
-def ask_to_replace(change: staged_changes.Change, offline: Collection[str]) -> Verdict | None:
-    """Return the verdict that replaces offline sites of the current stage, unless it cannot do without them."""
-    stage = change.stages[change.stage - 1]
-    if stage.is_required and set(stage.sites).difference(stage.added).issubset(offline):
-        return None
-    return Verdict(Kind.REPLACE, "", sites=tuple(sorted(offline)))
 
 
 def _sites(witnesses: Iterable[record.Witness]) -> set[str]:

@@ -13,7 +13,7 @@ from typing import Final
 import anyio
 
 from coordinator.keys import site_changes
-from coordinator.keyspace.stages import observations, record, selection, starts, verdicts
+from coordinator.keyspace.stages import absences, observations, record, starts, verdicts
 from coordinator.request import context
 from coordinator.settings import server_readers
 from coordinator.settings.staged import steps, surveys
@@ -230,11 +230,15 @@ async def _watch(ctx: context.RequestContext, run: _Run, evaluator: verdicts.Sta
         await _conclude(ctx, run, evaluator.observe(seen, ctx.clock.monotonic()))
 
 
+def _show_wait(ctx: context.RequestContext, run: _Run, text: str) -> None:
+    if text != run.stored.waits_for:
+        run.stored.waits_for = text
+        ctx.views_changed()
+
+
 async def _conclude(ctx: context.RequestContext, run: _Run, verdict: verdicts.Verdict) -> None:
     if verdict.kind is verdicts.Kind.WAIT:
-        if verdict.text != run.stored.waits_for:
-            run.stored.waits_for = verdict.text
-            ctx.views_changed()
+        _show_wait(ctx, run, verdict.text)
         return
     async with steps.hold(ctx, (change := run.stored.change).prefix.encode()) as held:
         if held.stored is None or held.stored.revision != run.stored.revision:
@@ -243,8 +247,8 @@ async def _conclude(ctx: context.RequestContext, run: _Run, verdict: verdicts.Ve
             await held.go_back(ending)
         elif verdict.kind is verdicts.Kind.PASS:
             await held.complete_stage(verdict.text, verdict.notes)
-        elif verdict.kind is verdicts.Kind.REPLACE:
-            await held.replace_pilots(await _replace_pilots(ctx, held.running.record, verdict.sites))
+        elif verdict.kind is verdicts.Kind.ABSENT:
+            await _handle_absence(ctx, run, held, verdict)
         elif verdict.kind is verdicts.Kind.STAY or (change.is_written and not change.auto_revert):
             await held.leave_rejected(verdict.text, verdict.reason, verdict.notes)
         else:
@@ -252,13 +256,20 @@ async def _conclude(ctx: context.RequestContext, run: _Run, verdict: verdicts.Ve
             await held.go_back(steps.Ending(staged_changes.WENT_BACK, verdict.text, verdict.reason, has_timed_out))
 
 
-async def _replace_pilots(
-    ctx: context.RequestContext, own: record.Record, lost: Collection[str]
-) -> staged_changes.Change:
+async def _handle_absence(
+    ctx: context.RequestContext, run: _Run, held: steps.HeldFolder, absence: verdicts.Verdict
+) -> None:
+    own = held.running.record
     outcome = (await steps.evaluate(ctx, own.change.prefix.encode(), own.new)).outcome
     differences = await surveys.find_differences(outcome)
     offline = surveys.find_offline_sites(ctx, own.change.prefix, differences.keys() - {record.CLIENTS})
-    return selection.replace_pilots(own.change, lost, differences, offline)
+    decision = absences.decide(own.change, absence, differences, offline)
+    if isinstance(decision, staged_changes.Change):
+        await held.replace_pilots(decision)
+    elif decision.kind is verdicts.Kind.WAIT:
+        _show_wait(ctx, run, decision.text)
+    else:
+        await held.go_back(steps.Ending(staged_changes.WENT_BACK, decision.text))
 
 
 async def _prepare(ctx: context.RequestContext, run: _Run) -> None:

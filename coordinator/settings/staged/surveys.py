@@ -43,7 +43,9 @@ async def observe(ctx: context.RequestContext, question: Question) -> observatio
     survey = server_readers.Survey(ctx, question.folder, question.revision, set(map(names.SiteName, question.sites)))
     survey.canary_s = question.canary_s
     await survey.run(requested_at + question.wait_s, server_readers.ROUND_S)
-    programs, summary = list(survey.programs(with_ended=True)), survey.summary()
+    summary, stopped, rescued = survey.summary(), survey.stopped_servers(), survey.rescued_servers()
+    offline = {*summary.offline_servers, *stopped, *rescued}
+    programs = [one for one in survey.programs(with_ended=True) if one.server not in offline]
     if question.includes_clients:
         programs += await _list_clients(ctx, question.folder, question.revision)
     assert ctx.kv is not None, "the leader always has a keyspace"
@@ -51,14 +53,12 @@ async def observe(ctx: context.RequestContext, question: Question) -> observatio
     return observations.Observation(
         requested_at,
         programs,
-        offline=set(summary.offline_servers),
-        incomplete=survey.incomplete_servers(),
+        offline=offline,
+        incomplete=[one for one in survey.incomplete_servers() if one not in offline],
         frozen=set(ctx.state.document.sites) if is_system_frozen(ctx) else _find_freezes(ctx),
         is_system_frozen=is_system_frozen(ctx),
         lacks_clients=question.includes_clients and followers.collecting_s(ctx) > 0,
-        offline_sites=_find_sites_without(
-            ctx, question.folder, question.sites, {*summary.offline_servers, *summary.waiting_servers}
-        ),
+        offline_sites=_find_sites_without(ctx, question.folder, question.sites, offline.union(summary.waiting_servers)),
         invalid_sites=ctx.kv.owned.table_of(question.folder.encode()).invalid_sites,
         roles={
             (server.name, one.name): observations.Role(one.identity, replica_sets.max_postponement_s(one))
@@ -68,6 +68,8 @@ async def observe(ctx: context.RequestContext, question: Question) -> observatio
         },
         collecting_s=max(summary.collecting_s, server_readers.ROUND_S * is_reconnecting),
         ended_clients=client_turns.find_ended(ctx, question.folder) if question.includes_clients else (),
+        stopped=set(stopped),
+        rescued=rescued,
     )
 
 

@@ -193,7 +193,7 @@ class PublishedKeysReplica:
         self._published: tuple[bytes, ...] = ()
         self._granted: dict[int, tuple[bytes, ...]] = {}
         self.listed = anyio.Event()
-        copy = self.copy = replica.Replica(layout.published, ground.clock)
+        copy = self.copy = replica.Replica(layout.published, ground.clock, tries_settings=True)
         self.reader = Reader(copy, lambda: self._published)
         self._follower = follower.Follower(copy, ground, shell.me.cluster)
         self.adopt = self._follower.adopt

@@ -17,7 +17,7 @@ from typing import NamedTuple, Protocol
 import anyio
 import msgspec
 
-from nodeagent.servershell.local import known_readers, local_keys, role_evidence
+from nodeagent.servershell.local import known_readers, local_keys, role_evidence, trial_guard
 from tiercast import errors
 from tiercast.api import readers
 from tiercast.common import key_names, limits
@@ -93,6 +93,7 @@ class LocalReaders:
         self._reported = anyio.Event()
         self._began_at = self._clock.monotonic()
         self.on_query: Callable[[reader_table.Query], None] = lambda _query: None
+        self.trials = trial_guard.TrialGuard(copy)
 
     def record(self, ack: readers.Ack, sender: Sender, allowed: tuple[bytes, ...]) -> None:
         """Record a report. `allowed` has the prefixes that the sender may read. Raises `UsageError` if the report
@@ -177,7 +178,7 @@ class LocalReaders:
             changed, response = self._copy.change_event, self._list(query)
             is_behind, left_s = response.revision < query.revision, deadline - self._clock.monotonic()
             if left_s <= 0 or not (is_behind or response.collecting_s or readers.WAITING in response.counts):
-                return response
+                return self.trials.complete(query, response)
             with anyio.move_on_after(min(left_s, RECOUNT_S)):
                 await (changed if is_behind else self._reported).wait()
 
@@ -296,7 +297,10 @@ class LocalReaders:
             else:
                 continue
             state = readers.DOWN if ack and not is_ready else readers.WAITING if ack and is_awaited else readers.UNKNOWN
-            yield readers.Reader(prefix=folder, host="", program="", pid=0, state=state, role=placed.name)
+            yield readers.Reader(
+                prefix=folder, host="", program="", pid=0, state=state, role=placed.name,
+                is_presumed=last is None and not is_awaited,
+            )  # fmt: skip
 
 
 def _taken_folder(placed: expansion.PlacedRole) -> str:

@@ -83,7 +83,7 @@ class Follower:
     async def run(self) -> None:
         """Keep receiving updates from a parent, and reconnect when necessary, until the task is cancelled."""
         await self._copy.load()
-        self._receiver = receiver.Receiver(self._copy.current)
+        self._receiver = receiver.Receiver(self._copy.verified)
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(self._copy.run_writer)
             await self._follow_routes()

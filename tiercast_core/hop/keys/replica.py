@@ -22,15 +22,17 @@ import msgspec
 from tiercast import errors
 from tiercast.common import backoff, redaction
 from tiercast_core import effects
-from tiercast_core.hop.keys import journal
+from tiercast_core.hop.keys import journal, trial_file
 from tiercast_core.host import logs
-from tiercast_core.propagation.keys import hash_tree, history, snapshot
+from tiercast_core.propagation.keys import hash_tree, history, snapshot, trials
 
 CONFIRMATION_SAVED_S = 60.0  # after a restart, the reported age is too high by at most this much
 RETRY_FIRST_S, RETRY_LIMIT_S = 0.5, 5.0  # after a write has failed
 RESORT_CHANGES = 1000  # above this, rebuilding the list of keys is faster than inserting each one
 
 _LOG = logs.Log("keys")
+_STORED_FIELDS = operator.attrgetter("grants", "last_purge", "trials")  # of a head; a change is written at once
+_Trials = tuple[trials.Trial, ...]  # within `Replica`, a property hides the module
 
 
 class _SnapshotDiff(msgspec.Struct, frozen=True):
@@ -53,15 +55,19 @@ class Replica:
         *,
         keeps_history: bool = False,
         store_after_s: float = 0.0,
+        tries_settings: bool = False,
     ) -> None:
         """Create a replica that stores the published keys in `directory`. For a replica without readers,
-        `store_after_s` can delay each disk write, so that several updates are written together.
+        `store_after_s` can delay each disk write, so that several updates are written together. With `tries_settings`,
+        the replica can undo the values that its site has on trial.
         """
         self._store_after_s = store_after_s
         self.history = history.History() if keeps_history else None
         self.clock = clock
         self.current: snapshot.Snapshot | None = None
-        """The snapshot that readers see. It is on disk."""
+        """The snapshot that readers see. It is the one on disk, without the values of trials that were given up."""
+        self._stored: snapshot.Snapshot | None = None
+        self._trial_file = trial_file.TrialFile(directory) if tries_settings else None
         self.verified: snapshot.Snapshot | None = None
         """The newest verified snapshot, which may not be on disk yet. A site relay can safely forward this
         snapshot, because each server writes it to its own disk before showing it to readers.
@@ -104,7 +110,9 @@ class Replica:
         except (errors.DamagedError, OSError) as error:
             _LOG.error("cannot read the stored copy of the published keys", reason=redaction.reason(error))
             stored = None
-        self._make_visible(stored, await anyio.to_thread.run_sync(self._diff_to, stored))
+        if self._trial_file is not None:
+            await anyio.to_thread.run_sync(self._trial_file.load, stored)
+        await self._show_again(stored)
         self.offer(stored)
         self.loaded.set()
 
@@ -145,12 +153,12 @@ class Replica:
         """
         async with self._writing:
             new = self.verified
-            if new is self.current and self.problem is None:
+            if new is self._stored and self.problem is None:
                 return
             if new is None:
                 self._make_visible(None, _SnapshotDiff({}, [], keys=[]))
             elif self._is_saved(new):
-                self.current = new
+                self._stored, self.current = new, trials.show(self.trials, new)
                 return
             try:
                 with anyio.CancelScope(shield=True):
@@ -163,11 +171,30 @@ class Replica:
                 self._saved_at = new.confirmed
                 self._make_visible(new, step)
 
+    @property
+    def trials(self) -> _Trials:
+        return () if self._trial_file is None else self._trial_file.trials
+
+    async def rescue(self, cause: str) -> None:
+        """Show the readers the values from before the present trials."""
+        assert self._trial_file is not None
+        async with self._writing:
+            await anyio.to_thread.run_sync(self._trial_file.rescue, cause)
+            await self._show_again(self._stored)
+
+    async def note_orderly_stop(self) -> None:
+        """Let the next start resume the trials, even after a reboot."""
+        if self._trial_file is not None:
+            async with self._writing:
+                await anyio.to_thread.run_sync(self._trial_file.note_orderly_stop)
+
+    async def _show_again(self, stored: snapshot.Snapshot | None) -> None:
+        self._make_visible(stored, await anyio.to_thread.run_sync(self._diff_to, stored))
+
     def _is_saved(self, new: snapshot.Snapshot) -> bool:
         is_recent = new.confirmed - self._saved_at <= CONFIRMATION_SAVED_S
-        old = None if self.current is None else self.current.head
-        has_head = old is not None and (old.grants, old.last_purge) == (new.head.grants, new.head.last_purge)
-        return is_recent and has_head and self.problem is None and self._has_same_keys(new)
+        has_head = self._stored is not None and _STORED_FIELDS(self._stored.head) == _STORED_FIELDS(new.head)
+        return is_recent and has_head and self.problem is None and _has_same_keys(self._stored, new)
 
     def _report(self, problem: OSError | None) -> None:
         had_problem, self.problem = self.problem is not None, problem
@@ -178,22 +205,19 @@ class Replica:
             _LOG.info("the published keys are stored again")
             self.on_problem()
 
-    def _has_same_keys(self, new: snapshot.Snapshot) -> bool:
-        old = self.current
-        return old is not None and (old.stored, old.head.digests) == (new.stored, new.head.digests)
-
     def _write(self, new: snapshot.Snapshot | None) -> _SnapshotDiff:
-        if new is None:
-            self._journal.remove()
-        else:
-            self._journal.store(new, self._wall_offset)
+        with self._trial_file.advancing(self._stored, new) if self._trial_file else contextlib.nullcontext():
+            if new is None:
+                self._journal.remove()
+            else:
+                self._journal.store(new, self._wall_offset)
         return self._diff_to(new)
 
     def _diff_to(self, new: snapshot.Snapshot | None) -> _SnapshotDiff:
         """Return the differences between the current snapshot and `new`. This method changes nothing, so it can run
         in a thread.
         """
-        old = self.current
+        old, new = self.current, new and trials.show(self.trials, new)
         base = {} if old is None else old.trees
         changes = snapshot.changes(base, {} if new is None else new.trees)
         replaced_bytes = 0 if old is None or self.history is None else history.replaced_size(old, changes)
@@ -205,7 +229,8 @@ class Replica:
         return _SnapshotDiff(base, changes, replaced_bytes, list(heapq.merge(unchanged, put)))
 
     def _make_visible(self, new: snapshot.Snapshot | None, step: _SnapshotDiff) -> None:
-        is_confirmation = new is not None and self._has_same_keys(new)
+        self._stored, new = new, new and trials.show(self.trials, new)
+        is_confirmation = new is not None and _has_same_keys(self.current, new)
         self.current = new
         if is_confirmation:
             return
@@ -260,3 +285,7 @@ class Replica:
         """Return the key-value entries at these indexes of the sorted key list."""
         entries = () if self.current is None else map(self.current.get, self.keys(positions))
         return [entry for entry in entries if entry is not None]
+
+
+def _has_same_keys(old: snapshot.Snapshot | None, new: snapshot.Snapshot) -> bool:
+    return old is not None and (old.stored, old.head.digests) == (new.stored, new.head.digests)

@@ -50,6 +50,13 @@ class Withdrawal(msgspec.Struct, frozen=True, array_like=True):
     end: int
 
 
+class Trial(msgspec.Struct, frozen=True, array_like=True):
+    """Since the store revision `first`, a site has had values of an early stage that it has not passed yet."""
+
+    folder: bytes
+    first: int
+
+
 class SiteKeyDigests(msgspec.Struct, frozen=True, array_like=True):
     """The digests of one site's published keys at one store revision. The coordinator signs this value, and
     receivers verify their keys against it.
@@ -73,6 +80,7 @@ class SiteKeyDigests(msgspec.Struct, frozen=True, array_like=True):
     """The folders that the site does not get, because its values are invalid. No prefix in `digests` overlaps them."""
     withdrawals: tuple[Withdrawal, ...] = ()
     """They are listed only while the site is frozen."""
+    trials: tuple[Trial, ...] = ()
 
 
 class SignedHead(msgspec.Struct, frozen=True, array_like=True):

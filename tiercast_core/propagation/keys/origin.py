@@ -235,6 +235,7 @@ class Origin:
             self.last_purge,
             self._lacking.get(site, ()),
             signer.withdrawals.get(site, ()),
+            signer.trials.get(site, ()),
         )
 
 
@@ -247,6 +248,8 @@ class Signer:
         self.grants: Grants = {}
         """The grants that are signed together with the digests of each site."""
         self.withdrawals: Mapping[names.SiteName, tuple[messages.Withdrawal, ...]] = {}
+        self.trials: dict[str, tuple[messages.Trial, ...]] = {}
+        """The folders that each site has on trial. They must change together with the site's keys."""
         self._term = term
         self._count = 0
 

@@ -58,6 +58,10 @@ class ServerReaders(msgspec.Struct, frozen=True, omit_defaults=True):
     overflow: bool = False
     ended: tuple[readers.Reader, ...] = ()
     """The programs that have failed, and have no process at the moment."""
+    is_stopping: bool = False
+    """Whether the server is about to shut down."""
+    rescue: Annotated[str, msgspec.Meta(max_length=limits.NAME_CHARACTERS)] = ""
+    """Why the server has given up a trial of the folder, if it has; see `trials`."""
 
 
 class _Item(Protocol):

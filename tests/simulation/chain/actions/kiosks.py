@@ -21,6 +21,7 @@ KIOSK, IDLE_CHECK, FOLDER, PORT = "kiosk", "kiosk-idle", "flags/kiosk/", 9300
 START_S, LATE_EXIT_S, START_TIMEOUT_S = 10.0, 30.0, 40
 RECOVERY_S = 180.0  # for a failed attempt, a start with the last good values, and the longest delay after a crash
 STABLE_S = 60.0
+ON_START = "kiosk start"  # the note with a function that is called with each run
 BEHAVIOURS = ("good", "exits", "exits_late", "hangs")
 
 
@@ -68,6 +69,8 @@ def _start(world, process, _command):
     world.notes.setdefault(KIOSK, []).append(run)
     world.tell(f"{name}: the kiosk starts with {value!r}")
     programs.run_check(_check_value, world, value)
+    if ON_START in world.notes:
+        KERNEL.after(0.0, world.notes[ON_START], run)
 
     def become_ready():
         listener = socket.socket()

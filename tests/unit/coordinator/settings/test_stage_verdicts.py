@@ -7,7 +7,7 @@ from coordinator.keyspace.stages import baselines, observations, record, selecti
 from tiercast.api import readers, staged_changes
 from tiercast_core.propagation.keys import program_hosts
 
-WAIT, PASS, FAIL, TIME_OUT, STAY, REPLACE = verdicts.Kind
+WAIT, PASS, FAIL, TIME_OUT, STAY, ABSENT = verdicts.Kind
 FOLDER, WALL = "/kv/till/", 1e9
 TILL = readers.Reader(
     prefix=FOLDER, host="b1-a", server="b1-a", site="b1", program="till", pid=1, state="current", running_s=9999.0
@@ -79,11 +79,56 @@ def test_the_stage_time_counts_from_the_acceptance():
 @pytest.mark.parametrize("programs", [(), (changed(TILL, state="silent"),), (changed(TILL, program="other"),)])
 @pytest.mark.parametrize("offline", [(), ("b1-a",)])
 def test_silence_ends_an_early_stage_and_is_named_in_the_last(programs, offline):
-    early, last, times = Stage(TILL), Stage(TILL, POD, is_last=True), (305, 309, 310) if offline else (5, 34, 35)
-    kinds = [early.at(0, TILL), *(early.at(now, *programs, offline=offline) for now in times)]
-    assert kinds == [WAIT, WAIT, WAIT, TIME_OUT if offline else FAIL]
+    early, last = Stage(TILL), Stage(TILL, POD, is_last=True)
+    kinds = [early.at(0, TILL), *(early.at(now, *programs, offline=offline) for now in (5, 34, 35))]
+    assert kinds == [WAIT, WAIT, WAIT, ABSENT if offline else FAIL]
+    assert early.verdict.silent == ("b1",) * bool(offline)
     assert [last.at(now, POD, *programs, offline=offline) for now in (0, 10)] == [WAIT, PASS]
     assert "b1-a" in last.notes
+
+
+def test_a_server_that_has_rescued_itself_counts_as_silent_at_once():
+    stage = Stage(TILL)
+    assert stage.at(1, offline=("b1-a",), rescued={"b1-a": "crashed"}) == ABSENT
+    assert (stage.verdict.silent, stage.verdict.reason) == (("b1",), "b1-a crashed with the change")
+
+
+def test_a_pilot_that_has_shut_down_is_offered_for_replacement_until_the_deadline():
+    stage, away = Stage(TILL), {"offline": ("b1-a",), "stopped": ("b1-a",)}
+    assert [stage.at(now, **away) for now in (1, 10, 11, 12, 21)] == [WAIT, WAIT, ABSENT, WAIT, ABSENT]
+    assert (stage.verdict.sites, stage.verdict.silent) == (("b1",), ())
+    assert stage.at(310, **away) == TIME_OUT
+
+
+@pytest.mark.parametrize(("stopped", "times", "end"), [((), (1, 30, 31), FAIL), (("b1-a",), (1, 309, 310), TIME_OUT)])
+def test_a_change_without_an_early_stage_does_not_pass_while_all_its_sites_are_offline(stopped, times, end):
+    stage = Stage(TILL, is_last=True)
+    assert [stage.at(now, offline=("b1-a",), stopped=stopped) for now in times] == [WAIT, WAIT, end]
+
+
+def test_an_outage_at_the_head_office_does_not_take_back_a_change_that_a_pilot_has_passed():
+    stage = Stage(TILL, at_site("b2", TILL), is_last=True, sites=("b1", "b2"))
+    assert stage.at(40, offline=("b1-a", "b2-a")) == PASS
+    assert "went offline during the change, and may or may not have it: b1-a, b2-a" in stage.notes
+
+
+@pytest.mark.parametrize("state", ["current", "waiting", "down"])
+def test_a_role_that_is_still_starting_must_show_that_the_change_works(state):
+    starting = changed(ROLE, state=state, role_health="progressing", ready_s=None)
+    assert baselines.take(observations.Observation(0.0, (starting,)), FOLDER, DIFFERENCES).has_working_program
+    good, wrong = Stage(starting), Stage(starting)
+    assert [good.at(1, starting), *(good.at(now, changed(ROLE, ready_s=now - 2)) for now in (2, 62))] == [
+        WAIT,
+        WAIT,
+        PASS,
+    ]
+    assert wrong.at(9, crashed(9, 4, 8)) == FAIL
+
+
+@pytest.mark.parametrize("fields", [{"failed_ago_s": (9.0, 3.0)}, {"is_presumed": True}, {"role_health": "failed"}])
+def test_a_role_that_is_down_for_good_or_may_not_read_the_folder_is_not_awaited(fields):
+    down = changed(ROLE, **{"state": "down", "role_health": "progressing", "ready_s": None} | fields)
+    assert not baselines.take(observations.Observation(0.0, (down,)), FOLDER, DIFFERENCES).has_working_program
 
 
 def test_the_last_stage_times_out_if_its_only_program_shows_no_sign_of_life():

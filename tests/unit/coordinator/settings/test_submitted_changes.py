@@ -126,20 +126,30 @@ async def test_offline_sites_prevent_a_change_only_as_a_required_pilot(world):
     assert (found.outcome, "no program has tried the change (offline: b1" in found.warnings[0]) == ("untried", True)
 
 
-async def test_a_pilot_that_disconnects_during_its_stage_is_replaced(world):
+async def test_a_pilot_that_shuts_down_during_its_stage_is_replaced(world):
     world.pauses_at = lambda site, values: site == "b1" and values["banner"] == WRONG
     await submit(world, {"till/banner": WRONG})
     await world.reach(1)
-    world.offline = {"b1", "b2"}
+    world.offline, world.stopped = {"b1", "b2"}, {"b1"}
     change = await world.end()
     assert (change.state, change.reached_sites) == ("went_back", ["b1", "b3"])
-    assert change.warnings == ("b1 went offline; b3 will try the change instead",)
+    assert change.warnings == ("b1 shut down; b3 will try the change instead",)
 
 
-async def test_a_required_pilot_that_disconnects_is_awaited(world):
-    await start_and_pause(world, stages=("site:b1",), require_pilot=True)
+@pytest.mark.parametrize("options", [{}, {"stages": ("site:b1",), "require_pilot": True}])
+async def test_a_pilot_that_falls_silent_takes_the_change_back(world, monkeypatch, options):
+    monkeypatch.setattr(limits, "TRIAL_SILENCE_S", 0.0)
+    await start_and_pause(world, **options)
     world.offline = {"b1"}
-    await conditions.eventually(lambda: "offline" in world.change.waits_for)
+    change = await world.end()
+    assert (change.state, change.reached_sites, change.cause[:17]) == ("went_back", ["b1"], "b1-a lost contact")
+    assert await world.everywhere("banner") == ["Welcome"] * 5
+
+
+async def test_a_required_pilot_that_shuts_down_is_awaited(world):
+    await start_and_pause(world, stages=("site:b1",), require_pilot=True)
+    world.offline = world.stopped = {"b1"}
+    await conditions.eventually(lambda: "shut down" in world.change.waits_for)
     world.offline = set()
     assert (await finish(world), world.change.warnings) == ("passed", ())
 
