@@ -33,6 +33,7 @@ from tests.released import (
     check_0_10,
     check_0_11,
     check_0_12,
+    check_0_13,
     etcd,
     fixture,
     records,
@@ -58,6 +59,7 @@ PARTS = {
     releases.V0_10.commit: check_0_10.parts,
     releases.V0_11.commit: check_0_11.parts,
     releases.V0_12.commit: check_0_12.parts,
+    releases.V0_13.commit: check_0_13.parts,
 }
 
 

@@ -30,7 +30,7 @@ PROGRAM = 'echo "$TILL_SIZE $TILL_MODE ${TILL_PASSWORD:-none}" >>"$0"; [ "$TILL_
 MARK, BRANCH_HEARTBEATS, OWN_HEARTBEATS = "c1/store/etcd-mark", "n1/ledger/heartbeats", "c1/ledger/heartbeats"
 
 
-def _log_in(check: fixture.Check) -> None:
+def log_in(check: fixture.Check) -> None:
     check_0_1.log_in_within(lambda: check.system.do("login", "ada", "--password-stdin", given=f"{PASSWORD}\n"))
 
 
@@ -99,7 +99,7 @@ def start_offline_branches(check: fixture.Check) -> None:
 def compare_settings(check: fixture.Check) -> None:
     running, expected = check.system, check.manifest["settings"]
     check_0_9.start(check, "c1")
-    _log_in(check)
+    log_in(check)
     check.same(expected["keys"], _read_keys(check), "the keys")
     for prefix in FOLDERS:
         check.same(expected[f"history of {prefix}"], check_0_8.read_history(running, prefix, "--prefix"), prefix)
@@ -173,7 +173,7 @@ def _await_request_for_recovery(check: fixture.Check) -> None:
 def open_late_snapshot(check: fixture.Check) -> None:
     _restart(check, "late", MARK, BRANCH_HEARTBEATS, OWN_HEARTBEATS)
     check_0_9.start(check, "n1")
-    _log_in(check)
+    log_in(check)
     system.until(lambda: check.system.own("n1")["parent"], "the branch is connected")
     check.same(check.manifest["late"], _read_keys(check), "the keys")
 
@@ -195,7 +195,7 @@ def notice_loss_by_mark_and_recover(check: fixture.Check) -> None:
     check.system.stop("c1")
     check.system.do("store", "recover", "--listen", "2s", "--yes", "--dir", check.system.directory("c1"))
     check_0_9.start(check, "c1")
-    _log_in(check)
+    log_in(check)
     expected = [{"key": item["key"], "value": item["value"]} for item in check.manifest["early"]]
     check.same(expected, _read_keys(check), "the keys after the recovery")
 

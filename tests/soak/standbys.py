@@ -13,6 +13,7 @@ import signal
 import subprocess
 import time
 
+from tests.released import releases
 from tests.simulation import standby_runs
 from tests.soak import rounds
 from tests.support import conditions, released_program, standby_site
@@ -25,7 +26,6 @@ LAST_WRITES = 3
 ROLLOUT_FAILED = 5
 """The exit code of `apply`."""
 SEEDS_PER_ROUND = 500
-RELEASE = "60150e8"
 
 
 def role_on(site: Site, server: str) -> str:
@@ -326,22 +326,19 @@ def play(database: standby_site.Database, seed: int, _directory: pathlib.Path) -
 
 
 def upgrade(seed: int, directory: pathlib.Path) -> rounds.Round:
-    """Upgrade a running group from release 0.2.0, switching over at every stage, and then downgrade the coordinator."""
-    release = released_program.install(directory, RELEASE)
+    """Upgrade a running group of the previous release, switching over at every stage, and go back."""
+    release = released_program.install(directory, releases.PREVIOUS.commit)
     stages = [(name, None) for name in ((HEAD_OFFICE, "n1", "n2") if seed % 2 else ("n2", "n1", HEAD_OFFICE))]
     with Site(standby_site.REDIS, 2, lease_s=30, release=release) as site, Writer(site) as writer:
         turns = ["n1"]
         for number, (server, program) in enumerate([*stages, (HEAD_OFFICE, release), (HEAD_OFFICE, None)], 1):
             site.install(server, program)
             time.sleep(10.0)
-            site_votes = number in {3, 5}
-            active, standby = site.settle(site_votes=site_votes)
+            active, standby = site.settle()
             assert active == turns[-1], f"the active instance has changed at stage {number}"
-            if seed % 2 and number < 3:
-                assert "db (an older release of Tiercast runs on" in site.run("status").out
             site.run("switchover", "db", "--yes")
             writer.wait_for(standby)
-            site.settle(site_votes=site_votes)
+            site.settle()
             turns.append(standby)
         check(writer, turns)
     return rounds.Round(seed, 0.0, {"acknowledged writes": len(writer.acknowledged)})

@@ -1,4 +1,4 @@
-"""A running system of each release is upgraded and taken back."""
+"""A running system of the previous release is upgraded and taken back."""
 
 import pathlib
 import random
@@ -9,16 +9,13 @@ from tests.support import installation, released_program
 
 
 def play(seed: int, base: pathlib.Path) -> rounds.Round:
-    """Every seed covers all releases. Two consecutive seeds cover both whole restarts and `server refresh` for each."""
-    rng, counts, failures = random.Random(seed), {}, []
-    new = str(installation.command())
-    for index, release in enumerate(releases.ALL):
-        old = str(released_program.install(base / release.version, release.commit))
-        order = rng.sample(rolling.ORDER, len(rolling.ORDER))
-        found = rolling.play({"old": old, "new": new}, order, adopt=(seed + index) % 2 == 0, back=True)
-        found += downgrade.play(old, new, rng.choice(downgrade.ORDERS).split(","))
-        counts[f"servers replaced, from {release} and back"] = 2 * (len(order) + len(downgrade.PLACES))
-        failures += [f"{release}: {failure}" for failure in found]
+    """Two consecutive seeds cover both whole restarts and `server refresh`."""
+    rng, new = random.Random(seed), str(installation.command())
+    old = str(released_program.install(base, releases.PREVIOUS.commit))
+    order = rng.sample(rolling.ORDER, len(rolling.ORDER))
+    failures = rolling.play({"old": old, "new": new}, order, adopt=seed % 2 == 0, back=True)
+    failures += downgrade.play(old, new, rng.choice(downgrade.ORDERS).split(","))
+    counts = {"servers replaced": 2 * (len(order) + len(downgrade.PLACES))}
     return rounds.Round(seed, 0.0, counts, tuple(failures))
 
 

@@ -25,7 +25,7 @@ TOO_OLD = releases.ALL[-2]
 _BUILD_QUICKLY = """
 from distribution import archive, wheels
 wheels.EXTRAS = ("speed",)
-wheels.PYTHONS += ("3.15",)
+wheels.PYTHONS = tuple({*wheels.PYTHONS, "3.15"})
 archive.write.__defaults__ = (1,)  # the level of compression
 import distribution.__main__
 """
@@ -68,7 +68,9 @@ def released(release, python=PYTHON):
             source = ["git", "-C", CHECKOUT, "archive", release.commit, "--", ".", ":!tests"]
             subprocess.run(["tar", "-x"], input=subprocess.check_output(source), cwd=name, check=True)
             shutil.copytree(WHEELS, pathlib.Path(name, "build", "wheels"))  # most are the same
-            if version in wheels.PYTHONS:  # the release pinned no wheels for this Python
+            if python is None:
+                shutil.copytree(build.INTERPRETERS, pathlib.Path(name, build.INTERPRETERS.relative_to(CHECKOUT)))
+            if release == releases.V0_12:  # it pinned no wheels for this Python
                 for lock in ("requirements.lock", "distribution/wheels.lock"):
                     shutil.copyfile(CHECKOUT / lock, pathlib.Path(name, lock))
             command = [sys.executable, "-c", _BUILD_QUICKLY, "--pythons", version]
@@ -101,7 +103,6 @@ class Builder:
 
 if __name__ == "__main__":
     wheels.fetch(CHECKOUT, WHEELS, [pinned()[1], PLATFORM])
-    for python in ("/usr/bin/python3", None):
-        released(releases.PREVIOUS, python)
+    released(releases.PREVIOUS, None)
     for one in (releases.PREVIOUS, TOO_OLD):
         released(one)

@@ -1,4 +1,4 @@
-"""A release is installed as the README says, survives reboots and power cuts, and upgrades 0.4.0, under
+"""A release is installed as the README says, survives reboots and power cuts, and upgrades its predecessor, under
 real systemd.
 """
 
@@ -149,7 +149,7 @@ def settled(machine, version):
 
 def test_a_server_of_the_last_release_upgrades_itself_and_returns(archive, tmp_path):
     with systemd_machines.Machine(tmp_path, "old") as old:
-        old.receive(earlier := release_builds.released(releases.PREVIOUS, MACHINE_PYTHON))
+        old.receive(earlier := release_builds.released(releases.PREVIOUS, None))
         old.receive(archive)
         old.run(f"ip address add {HEAD_OFFICE} dev lo; python3 {earlier.name}")
         old.run(f"tiercast server init --now --address {HEAD_OFFICE}")
@@ -165,6 +165,6 @@ def test_a_server_of_the_last_release_upgrades_itself_and_returns(archive, tmp_p
         shop = wait("the shop runs", lambda: old.attempt("pgrep -fx 'sleep 987654'").stdout)
         wait("the coordinator responds", lambda: old.succeeds("tiercast upgrade status"))
         old.run("tiercast upgrade rollback --yes --timeout 10m")
-        assert settled(old, OLD).startswith("#!/usr/bin/python3")
+        assert settled(old, OLD).startswith(f"#!/opt/tiercast/versions/{OLD}/python/")
         assert old.run("pgrep -fx 'sleep 987654'") == shop
         assert old.run("systemctl show -P NRestarts tiercast") == "0\n"
