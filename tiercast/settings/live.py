@@ -393,16 +393,20 @@ class Settings(closable.Closable, Generic[_M]):
     def _reject_defaults(self, new: Converted[_M]) -> Converted[_M]:
         """Raise `InvalidSettingsError` if defaults stand in for a whole folder or for a password."""
         source, secrets = self._source, new.snapshot.secrets
-        has_keys = any(text != "" or name[-1:] not in {"", "/"} for name, text in new.snapshot.keys.items())
+        names = [name for name, text in new.snapshot.keys.items() if text != "" or name[-1:] not in {"", "/"}]
+        has_keys = bool(names) and any(map(self._converter.uses, (*names, *secrets.texts)))
         defaults = list(secret_defaults.find(new.settings)) if secrets.prefix and not source.is_development else []
         if secrets.removed and not (defaults or self._is_running):
             texts = {name: text or "" for name, text in new.snapshot.texts.items() if self._converter.uses(name)}
             removed = [name for name in secrets.removed if name not in texts and self._converter.declares(name)]
             defaults = secret_defaults.find_removed(new.settings, texts, removed, self._converter.convert)
         is_new = source.starts_empty and not (self._state and self._state.snapshot.keys)
-        if not (has_keys or is_new or source.allows_empty or source.is_development):
+        if not (has_keys or is_new or source.allows_empty or (source.is_development and not names)):
             reason = f"the folder has no keys (see {self._ALLOW_EMPTY})"
             hint = f"check the prefix, or give {self._ALLOW_EMPTY} to run without keys"
+            if names:
+                reason = f"no key has a field in the model: {_listed(sorted(names))} (see {self._ALLOW_EMPTY})"
+                hint = f"spell the keys as the fields, or use `BaseSettings`, which ignores the case; or {hint}"
         elif defaults:
             reason = f"a default would replace a missing secret ({_listed([secrets.prefix + one for one in defaults])})"
             hint = "set the secret with `tiercast secret put`, or give the field the default None"

@@ -16,7 +16,15 @@ import msgspec
 
 from tiercast import errors
 from tiercast.common import key_names, key_shapes, key_tree, key_types, redaction, wording
-from tiercast.settings import base_settings, child_signals, mixed_dataclasses, model_fields, model_schemas, reasons
+from tiercast.settings import (
+    base_settings,
+    child_signals,
+    env_names,
+    mixed_dataclasses,
+    model_fields,
+    model_schemas,
+    reasons,
+)
 
 _M = TypeVar("_M")
 _UNKNOWN_HINT: Final = "correct the name, or pass ignore_unknown=True if another version of the program needs it"
@@ -101,15 +109,18 @@ class Model(Generic[_M]):
         self.has_secrets = has_secrets or self._shape.holds_secret or self._has_sources
         has_code = self._has_sources or child_signals.has_own_code(model, self._library.core_schema)
         self._allow_children = child_signals.unblocked if has_code else contextlib.nullcontext
+        self._env_names = env_names.EnvNames(model, self._shape)
         self._used: dict[str, bool] = {}
         self._secret_names: Container[str] = ()
+        self._null_names: Container[str] = ()
+        """The keys that a file or a schema has typed, and that are null."""
         self._last_reading: tuple[Mapping[str, str], dict[str, Any]] | None = None
         """The texts of the last conversion with their first reading, which `warnings` needs too."""
 
     def declares(self, name: str) -> bool:
         """Return whether a field takes a key or a secret."""
         shape = self._shape
-        for part in name.split("/"):
+        for part in self._env_names.translate(name).split("/"):
             if self._gets_secrets and part.isdecimal() and "array" in shape.types:
                 shape = shape.item(int(part))
             elif shape.allows(part) and _may_be_folder(shape):
@@ -123,7 +134,8 @@ class Model(Generic[_M]):
             return False
         if (is_used := self._used.get(name)) is None:
             is_used = self.declares(name) or (  # an unknown name is used in order to be rejected
-                not self._ignores_unknown and key_tree.subschema(self._schema, name.split("/")) is False
+                not self._ignores_unknown
+                and key_tree.subschema(self._schema, self._env_names.translate(name).split("/")) is False
             )
             if len(self._used) >= _CACHED_NAMES:
                 self._used.clear()
@@ -133,7 +145,7 @@ class Model(Generic[_M]):
     def convert(self, texts: Mapping[str, str], secret_names: Container[str] = ()) -> _M:
         """Raises `InvalidSettingsError`, which does not refer to the model's own exception and its values."""
         faults: list[reasons.Fault] = []
-        self._secret_names = secret_names
+        given, texts = texts, self._translate(texts, secret_names)
         try:
             for document in self._readings(texts):
                 if self._ignores_unknown:
@@ -145,7 +157,7 @@ class Model(Generic[_M]):
                     faults = faults or list(reasons.explain(error, self._validators, has_secrets=self.has_secrets))
                 else:
                     is_intact = not (faults or self._ignores_unknown or self._library.validator)
-                    self._last_reading = (texts, document) if is_intact and _is_flat(document) else None
+                    self._last_reading = (given, document) if is_intact and _is_flat(document) else None
                     return settings
         except key_tree.ShapeError as error:
             raise InvalidSettingsError(error.message, hint=error.hint) from None
@@ -155,6 +167,18 @@ class Model(Generic[_M]):
         if any(one.is_unknown_name for one in faults) and not self._ignores_unknown:
             message, hint = f"{message} (see ignore_unknown=True)", _UNKNOWN_HINT  # a traceback shows no hint
         raise InvalidSettingsError(message, hint=hint, report=report)
+
+    def _translate(self, texts: Mapping[str, str], secret_names: Container[str]) -> Mapping[str, str]:
+        """Return the texts under the names of their fields, and note which of them are secrets and which are null."""
+        recorded, translate = key_types.Types(texts), self._env_names.translate
+        self._secret_names = {translate(name) for name in texts if name in secret_names}
+        spelled = (name for name, text in texts.items() if text in _NULLS and name not in secret_names)
+        self._null_names = {
+            translate(name)
+            for name in spelled
+            if recorded.codes(name, texts[name]) and recorded.type_of(name, texts[name]) == key_types.NULL
+        }
+        return self._env_names.apply(texts)[0]
 
     def _list(self, faults: Sequence[reasons.Fault], word: Callable[[reasons.Fault], str]) -> str:
         lines = (f"{_without_tags(one, self._shape)}: {word(one)}".removeprefix(": ") for one in faults)
@@ -169,9 +193,11 @@ class Model(Generic[_M]):
             document = recorded.arrange(reading)
             for name, text, shape in list(_find_texts(document, self._shape)) if recorded else ():
                 is_key = outer.get(name) == text and name not in self._secret_names
-                if is_key and shape.is_untyped and recorded.codes(name, text):
+                is_null = name in self._null_names and text in _NULLS and text not in shape.choices
+                if is_key and (is_null or (shape.is_untyped and recorded.codes(name, text))):
                     *parents, last = name.split("/")
-                    functools.reduce(dict.__getitem__, parents, document)[last] = recorded.decode(name, text)
+                    value = None if is_null else recorded.decode(name, text)
+                    functools.reduce(dict.__getitem__, parents, document)[last] = value
             for name, text in inner.items():
                 _insert(document, self._shape, name, text)
             yield key_tree.unescape_names(document) if any(key_tree.SLASH in name for name in texts) else document
@@ -194,7 +220,8 @@ class Model(Generic[_M]):
     def warnings(self, texts: Mapping[str, str], settings: object) -> Sequence[str]:
         """Return the ways in which the last result of `convert` may differ from what its texts were meant to say."""
         last, self._last_reading = self._last_reading, None
-        document = last[1] if last is not None and last[0] is texts else next(self._readings(texts))
+        given, (texts, ignored) = texts, self._env_names.apply(texts)
+        document = last[1] if last is not None and last[0] is given else next(self._readings(texts))
         stored = [one for one in _find_texts(document, self._shape) if one[0] in texts and not one[2].is_secret]
         loose, recorded = {name: text for name, text, shape in stored if shape.is_untyped}, key_types.Types(texts)
         unrecorded = (name for name, text in loose.items() if not recorded.codes(name, text))
@@ -208,7 +235,7 @@ class Model(Generic[_M]):
             "these settings lose their value from the default of a mapping, which the keys replace": lost,
         }
         listed = [f"{what}: {wording.listing(names)}" for what, names in found.items() if names]
-        return [*self._library.warnings, *self._notes, *listed, *recorded.describe_misfits(loose)]
+        return [*self._library.warnings, *self._notes, *ignored, *listed, *recorded.describe_misfits(loose)]
 
 
 def _is_flat(document: Mapping[str, Any]) -> bool:

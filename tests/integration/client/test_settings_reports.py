@@ -110,7 +110,7 @@ def test_a_program_reports_its_start_each_change_a_rejection_and_its_end(system,
     (one,) = await_states(system, folder, "rejected")
     assert revision <= one["revision"] < rejected <= one["rejected"]
     assert "size" in one["reason"]
-    client.delete(f"{folder}size")
+    client.put(f"{folder}size", "3")
     await_states(system, folder, "current")
     caplog.clear()
     reader.close()
