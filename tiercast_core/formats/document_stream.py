@@ -31,6 +31,13 @@ class RejectedPaths(msgspec.Struct):
         return (*self.stand_ins, *self.parts)
 
 
+class Expansion(msgspec.Struct):
+    """How much the aliases of a settings file stand for, in all documents that have been read."""
+
+    values: int = 0
+    characters: int = 0
+
+
 class Text:
     """One YAML document of a file, together with the collector for its errors and warnings."""
 
@@ -49,11 +56,14 @@ class Text:
         self.lines_before = lines_before
         self.is_settings = False
         """Whether the text is a file of `kv apply`, whose scalars and keys count only as they are spelled."""
+        self.expansion, self.earlier_expansion = Expansion(), (0, 0)
+        """Each attempt to parse the text counts on from the values and characters of the file's earlier documents."""
 
     def fresh_copy(self) -> Text:
         """Return a copy of this text with no errors or warnings recorded, for parsing it again."""
         copy = Text(self.file, self.text, lines_before=self.lines_before)
         copy.is_settings = self.is_settings
+        copy.expansion, copy.earlier_expansion = self.expansion, self.earlier_expansion
         return copy
 
     def copy_findings(self, other: Text) -> None:

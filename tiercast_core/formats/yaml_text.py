@@ -133,7 +133,7 @@ class _Composer:
         self._next = yaml.CSafeLoader(text).get_event
         self._hidden = hidden
         self._anchors: dict[str, tuple[Any, positions.PositionNode]] = {}
-        self._alias_values = self._alias_characters = 0
+        self._alias_values, self._alias_characters = source.earlier_expansion
         self._names: dict[str, str] = {}
         """The interned unquoted keys. A large document repeats the same few keys many times."""
         self._path: list[str | int] = []
@@ -204,7 +204,11 @@ class _Composer:
             self._report(event, "this alias has no anchor", hint)
             raise _StopError
         value, mark = self._anchors[name]
-        self._count_expansion(event, value, mark, len(self._path))
+        try:
+            self._count_expansion(event, value, mark, len(self._path))
+        finally:
+            self._source.expansion.values = self._alias_values
+            self._source.expansion.characters = self._alias_characters
         return value, msgspec.structs.replace(mark, key_line=key_line, key_column=key_column)
 
     def _count_expansion(self, alias: _Event, value: Any, mark: positions.PositionNode, depth: int) -> None:  # noqa: ANN401 parsed data

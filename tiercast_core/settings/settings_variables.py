@@ -12,6 +12,7 @@ import msgspec
 
 from tiercast import errors
 from tiercast.common import key_names, key_tree, key_types, wording
+from tiercast_core.settings import spring_lists
 
 VARIABLE_BYTES = 128 * 1024 - 1  # Linux's limit for NAME=VALUE
 TOTAL_BYTES = 1024 * 1024  # half of what Linux usually allows for the arguments and the environment
@@ -19,12 +20,19 @@ _NOT_ASCII = re.compile(r"[^\x00-\x7f]+")
 _NAME = re.compile(r"[A-Za-z_]\w*", re.ASCII)
 _KEPT_NAME = re.compile(r"\w[\w.:/*\[\]-]*", re.ASCII)
 _RUNS_CODE = re.compile(
-    r"(LD|DYLD|GIT|NPM_CONFIG|LUA|CORECLR|DOTNET_STARTUP|BASH_FUNC)_\w*|PYTHON([A-Z]+)|PERL5?(OPT|LIB|DB)|RUBY(OPT|LIB)"
+    r"LD_(PRELOAD|AUDIT|(LIBRARY|ORIGIN|RUN)_PATH)(_32|_64)?|(DYLD|CORECLR|DOTNET_STARTUP|BASH_FUNC)_.*"
+    r"|PYTHON(PATH|HOME|STARTUP|USERBASE|EXECUTABLE|PLATLIBDIR|PYCACHEPREFIX|BREAKPOINT|INSPECT|WARNINGS|_PRESITE)"
+    r"|GIT_(SSH(_COMMAND)?|PROXY_COMMAND|ASKPASS|(SEQUENCE_)?EDITOR|PAGER|MAN_VIEWER|EXTERNAL_DIFF|EXEC_PATH|WORK_TREE"
+    r"|(COMMON_|TEMPLATE_)?DIR|CONFIG(_.*)?|ALLOW_PROTOCOL|(DIFF|MERGE)_?TOOL.*|TEST_.*)"
+    r"|(?i:npm_config_(?!(loglevel|production|omit|fund|audit|color|progress|update[-_]notifier)$).*)"
+    r"|LUA_(INIT|C?PATH)(_.*)?|PERL5?(OPT|LIB|DB)|RUBY(OPT|LIB)"
     r"|PATH|HOME|SHELL|SHELLOPTS|PS4|IFS|BASH_ENV|ZDOTDIR|GCONV_PATH|GLIBC_TUNABLES|LOCPATH|CLASSPATH|GEM_(HOME|PATH)"
     r"|NODE_(OPTIONS|PATH)|_JAVA_OPTIONS|JAVA_(HOME|OPTS|TOOL_OPTIONS)|JDK_JAVA_OPTIONS|PHPRC|PHP_INI_SCAN_DIR"
     r"|OPENSSL_(CONF|ENGINES|MODULES)"
 )
-"""Well-known variables that make a loader or an interpreter run code. A folder such as `node/` can produce them."""
+"""Well-known variables that make a loader or an interpreter run code. A folder such as `node/` can produce them.
+Only npm ignores the case, and so many of its options load code that the harmless ones are listed instead.
+"""
 
 
 class UnusableError(errors.UsageError):
@@ -70,7 +78,8 @@ class Variables(Converter):
         self._name_prefix, self._separator, self._keeps_names = name_prefix, separator, keeps_names
 
     def warnings(self, texts: Mapping[str, str], settings: object) -> list[str]:  # noqa: ARG002 the protocol's parameter
-        found, texts = [], {} if self._keeps_names else key_tree.drop_placeholders(texts)
+        found = spring_lists.describe_mappings(texts)
+        texts = {} if self._keeps_names else key_tree.drop_placeholders(texts)
         if foreign := wording.listing(key for key in sorted(texts) if not key.isascii()):
             found.append(f"the variables of these keys have _ in place of each character outside ASCII: {foreign}")
         return found + [
@@ -85,26 +94,34 @@ class Variables(Converter):
         return self._separator.join(_to_parts(key))
 
     def convert(self, texts: Mapping[str, str], secret_names: Container[str] = ()) -> dict[str, str]:
-        for error in self.find_errors(texts):
+        for error in self.find_errors(texts, secret_names):
             raise error
-        types, kept = key_types.Types(texts), sorted(key_tree.drop_placeholders(texts).items())
+        types = key_types.Types(texts)
         return {
-            self._name_prefix + self._to_name(key): text
-            for key, text in kept
-            if key in secret_names or types.type_of(key, text) != key_types.NULL
+            name: text
+            for key, name, text in self._list_variables(texts, secret_names)
+            if key in secret_names or types.type_of(key, texts[key]) != key_types.NULL
         }
 
-    def find_errors(self, texts: Mapping[str, str]) -> Iterator[UnusableError]:
+    def _list_variables(self, texts: Mapping[str, str], secret_names: Container[str]) -> Iterator[tuple[str, str, str]]:
+        """Yield the key, the name and the text of each variable."""
+        if spring_lists.is_for_spring(texts):
+            entries = spring_lists.expand(texts, secret_names, keeps_names=self._keeps_names)
+        else:
+            entries = ((key, key, text) for key, text in sorted(key_tree.drop_placeholders(texts).items()))
+        return ((key, self._name_prefix + self._to_name(name), text) for key, name, text in entries)
+
+    def find_errors(self, texts: Mapping[str, str], secret_names: Container[str] = ()) -> Iterator[UnusableError]:
         keys, total_bytes = dict[str, str](), 0
-        for key, text in sorted(key_tree.drop_placeholders(texts).items()):
-            name = self._name_prefix + self._to_name(key)
-            if keys.setdefault(name, key) != key:
+        for key, name, text in self._list_variables(texts, secret_names):
+            if name in keys:
                 message = f"the keys {keys[name]} and {key} would both set {name}"
                 yield UnusableError("same_name", message, keys[name], key, hint="rename one")
+            keys.setdefault(name, key)
             if not (_KEPT_NAME if self._keeps_names else _NAME).fullmatch(name):
                 hint = "rename the key" if self._keeps_names else "give an --env-prefix"
                 yield UnusableError("invalid_name", f"the key {key} has no valid name as a variable", key, hint=hint)
-            if _RUNS_CODE.fullmatch("_".join(_to_parts(name)) if self._keeps_names else name):  # npm ignores the case
+            if _RUNS_CODE.fullmatch(name):
                 hint = "rename the key, or choose another --env-prefix"
                 yield UnusableError(
                     "runs_code", f"the key {key} would set {name}, which can run other code", key, hint=hint

@@ -11,8 +11,6 @@ from typing import Final, NamedTuple
 
 lazy from dotenv import variables
 
-from tiercast.common import limits
-
 type Lookup = Callable[[str], str | None]
 """Returns the value of an earlier entry, or None if it has none."""
 
@@ -28,6 +26,7 @@ _PYTHON_COMMENT: Final = re.compile(r"\s#")
 COMPOSE_BLANKS: Final = " \t\v\f\r\x85\xa0"
 _GO_SPACES: Final = COMPOSE_BLANKS + "\u1680\u2028\u2029\u202f\u205f\u3000" + "".join(map(chr, range(0x2000, 0x200B)))
 _DOLLAR: Final = re.compile(r"\$(?:(\$)|([A-Za-z_]\w*+)|\{(?:([A-Za-z_]\w*+)(\}|:?[-+?]))?)", re.ASCII)
+_DEPTH: Final = 8  # of defaults within defaults; each level reads the rest of the value again
 _BRACE: Final = re.compile(r"[{}\n]")
 _IN_DOUBLE_QUOTES: Final = str.maketrans(
     {"\\": "\\\\", '"': '\\"'} | {control: f"\\{letter}" for letter, control in _CONTROLS.items()}
@@ -96,7 +95,7 @@ def _interpolate(text: str, lookup: Lookup, depth: int) -> Iterator[Part]:
         if escaped:
             yield Part("$")
             continue
-        if not (name := bare or braced) or depth > limits.NESTING:
+        if not (name := bare or braced) or depth > _DEPTH:
             raise ValueError
         value = lookup(name)
         if operator in {None, "}"}:

@@ -63,7 +63,7 @@ class _Input(NamedTuple):
     "--profile",
     metavar="NAME",
     multiple=True,
-    help="In a file of Spring, also apply the documents for this profile. The option can be repeated.",
+    help="In a file of Spring, use this profile instead of spring.profiles.active. The option can be repeated.",
 )
 @click.option(
     "--input-format",

@@ -16,14 +16,19 @@ from tiercast import errors
 from tiercast.api import findings, kv
 from tiercast.common import key_names, key_shapes, key_tree, key_types, wording
 from tiercast_cli.console.output import findings as findings_output
-from tiercast_cli.keys.settings import settings_formats, settings_keys, settings_size, spring_profiles
+from tiercast_cli.keys.settings import settings_formats, settings_keys, settings_size, spring_layers, spring_profiles
 from tiercast_core.document.key_schemas import checking
 from tiercast_core.formats import document_stream, positions
+from tiercast_core.settings import spring_lists
 
 _WORD: Final = re.compile(r"\w[\w./@+-]*")
 _NAME: Final = re.compile(rf"{_WORD.pattern}|\$optional|(site|label):[\w./@+=-]+")
 _INDENT: Final = "  "
 SELECTOR: Final = re.compile(r"site:[^\s,]+|label:[^\s,=]+=[^,\n]*")
+_SPRING_LISTS: Final = (
+    "Spring cannot read these files' lists from separate variables; run a Spring program with `kv exec --env-json "
+    "SPRING_APPLICATION_JSON`, or set spring.application.name, so that each entry gets a variable"
+)
 _NOTHING: Final[Mapping[str, Any]] = MappingProxyType({})
 
 
@@ -68,19 +73,47 @@ def read(files: Sequence[tuple[str, str]], profiles: Sequence[str] = ()) -> Laye
     selection = spring_profiles.select([one.documents for one in contents], profiles)
     warnings, mistakes = [text for one in contents for text in one.warnings], dict[str, findings.Finding]()
     root = settings_keys.Node({}, "", positions.PositionNode(1, 1))
-    for layer in selection.documents:
+    is_spring = any(map(spring_profiles.is_spring, (one for content in contents for one in content.documents)))
+    for layer in spring_layers.drop_overridden(selection.documents) if is_spring else selection.documents:
         resets = list[positions.Position]()
         _find_surprises(root, layer, "", resets, mistakes)
         if listed := wording.listing(map(str, sorted(resets)), 20):
             warnings.append(f"!reset removes nothing at {listed}, because no earlier file has that name")
-        root = override(root, layer).without_tags()
+        root = _apply_layer(root, layer)
     for name, node in root.value.items():
         if SELECTOR.fullmatch(name) and isinstance(node.value, dict):
             message = f"{name[:80]!r} begins a section, but this file is a layer of the base"
             mistakes[name] = node.to_error(message, "pass a file of sections with --sites")
     blank = [name for name, text in files if document_stream.is_blank(text)]
     quotable = {name: text for name, text in files if settings_formats.format_of_name(name) != settings_formats.ENV}
-    return Layers(root, quotable, blank, warnings, mistakes, selection.notes)
+    notes = [*selection.notes, *([_SPRING_LISTS] if is_spring and _has_unmarked_lists(root) else [])]
+    return Layers(root, quotable, blank, warnings, mistakes, notes)
+
+
+def _apply_layer(earlier: settings_keys.Node | None, later: settings_keys.Node) -> settings_keys.Node:
+    """Like `override`, but the result has no tags, as `earlier` has none. It visits only the names of the layer."""
+    if earlier is None or later.mark.tag or not (isinstance(earlier.value, dict) and isinstance(later.value, dict)):
+        return later.without_tags()
+    merged = earlier.value.copy()
+    for name, below in later.value.items():
+        if below.mark.tag == positions.RESET:
+            merged.pop(name, None)
+        else:
+            merged[name] = _apply_layer(merged.get(name), below)
+    return later._replace(value=merged)
+
+
+def _has_unmarked_lists(root: settings_keys.Node) -> bool:
+    """Return whether the keys will have lists, but none of the properties by which a reader recognizes Spring."""
+
+    def walk(node: settings_keys.Node, above: str) -> Iterator[tuple[str, object]]:
+        for name, below in node.value.items():
+            yield from (
+                walk(below, f"{above}{name}/") if isinstance(below.value, dict) else [(above + name, below.value)]
+            )
+
+    values = dict(walk(root, ""))
+    return list in map(type, values.values()) and not spring_lists.is_for_spring(values)
 
 
 def _find_surprises(

@@ -14,7 +14,7 @@ import msgspec
 from tiercast.api import findings
 from tiercast_cli.console.output import findings as findings_output
 from tiercast_cli.keys.settings import env_file, line_formats, settings_keys, settings_size, spring_profiles, toml_text
-from tiercast_core.formats import document_stream, merge, positions
+from tiercast_core.formats import document_stream, merge, positions, yaml_text
 
 ENV: Final = ".env"
 _YAML_OR_JSON: Final = frozenset({".yaml", ".yml", ".json", ".jsonc"})
@@ -49,10 +49,10 @@ def read(file: str, text: str, earlier: Mapping[str, settings_keys.Node] = types
     """Return the content of a file. A `.env` file can refer to the entries in `earlier`. Raises `TooLargeError`, or
     `InvalidError` with the position of each mistake.
     """
-    if document_stream.is_blank(text):
-        return File([settings_keys.Node({}, file, positions.PositionNode(1, 1))], [])
     named, own, failure = format_of_name(file), None, None
     settings_size.check(file, text, named)
+    if document_stream.is_blank(text):
+        return File([settings_keys.Node({}, file, positions.PositionNode(1, 1))], [])
     try:
         own = _read_as_named(file, text, named, earlier)
     except findings_output.InvalidError as error:
@@ -127,15 +127,18 @@ def has_known_suffix(file: str) -> bool:
 def _read_yaml_or_json(file: str, text: str) -> File:
     collector, lost = findings.Findings(), document_stream.RejectedPaths([], [])
     documents, reported, starts = list[settings_keys.Node](), list[findings.Finding](), list[positions.Position]()
+    expansion = document_stream.Expansion()
     for source in document_stream.split_documents(file, text, collector, lost):
-        source.is_settings = True
+        source.is_settings, source.expansion = True, expansion
+        source.earlier_expansion = expansion.values, expansion.characters
         starts.append(positions.Position(file, source.lines_before + 1))
         if part := merge.read(source, needs_marks=True):
             reported += [part.format_finding] if part.format_finding else []
             documents.append(_to_node(file, part.value, part.marks(), source.lines_before))
+        if expansion.values > yaml_text.ALIAS_VALUES or expansion.characters > yaml_text.ALIAS_CHARACTERS:
+            break
     errors = [*collector.result(), *(one for one in reported if one.severity == "error")]
-    is_spring = pathlib.PurePath(file).name.startswith("application") or any(map(spring_profiles.is_spring, documents))
-    if errors or (len(starts) > 1 and not is_spring):
+    if errors or (len(starts) > 1 and not any(map(spring_profiles.is_spring, documents))):
         raise findings_output.InvalidError(errors or [_second_document(starts[1])], {file: text})
     return File(documents, list(map(describe_warning, reported)))
 

@@ -1,4 +1,4 @@
-"""Rejects a settings file with far too many values, from its tokens and before a parser builds them."""
+"""Rejects a settings file with far too many values or documents, from its tokens and before a parser builds them."""
 
 import contextlib
 import itertools
@@ -14,13 +14,23 @@ from tiercast_cli.keys.settings import toml_text
 from tiercast_core.formats import json_text
 
 VALUES: Final = 200_000  # in one file, with the items of lists; twice the keys that a site can have
+MERGED_VALUES: Final = 20_000  # in a file with three or more documents; twice the keys of the largest checked folder
+DOCUMENTS: Final = 256  # in one file; Spring's files have one for each profile
+_SEPARATOR: Final = re.compile(r"\n---(?!\S)")
+_PROPERTIES_SEPARATOR: Final = re.compile(r"\n(?:---(?!\S)|[#!]---[^\S\n]*+$)", re.MULTILINE)
 _ENTRY: Final = re.compile(r"^[ \t]*+[^\s#!]", re.MULTILINE)
 _JSON_COMMA: Final = re.compile(r"""(?:[^",/#]++|"(?:[^"\\\n]++|\\.)*+"?|(?://|#).*+|/\*(?s:.*?)(?:\*/|\Z)|/)*+,?""")
 
 
 def check(file: str, text: str, form: str) -> None:
-    """Raise `TooLargeError` if a text has too many values. `form` is the format that the file's name announces."""
-    if text.count("\n") + text.count(",") < VALUES:
+    """Raise `TooLargeError` if a text has too much. `form` is the format that the file's name announces."""
+    separators = (_PROPERTIES_SEPARATOR if form == ".properties" else _SEPARATOR).finditer(text)
+    if (count := len(list(itertools.islice(separators, DOCUMENTS)))) == DOCUMENTS:
+        raise errors.TooLargeError(
+            f"{file} has too many documents (limit {DOCUMENTS})", hint="join the documents that have the same condition"
+        )
+    limit = MERGED_VALUES if count > 1 else VALUES  # the first separator may follow a comment
+    if text.count("\n") + text.count(",") < limit:
         return
     values: Iterator[object]
     if form in {".env", ".properties"}:
@@ -31,9 +41,9 @@ def check(file: str, text: str, form: str) -> None:
         values = (match for match in _JSON_COMMA.finditer(text) if match[0])
     else:
         values = _scan_yaml(text)
-    if any(itertools.islice(values, VALUES, None)):
+    if any(itertools.islice(values, limit, None)):
         raise errors.TooLargeError(
-            f"{file} has too many values (limit {VALUES})",
+            f"{file} has too many values (limit {limit})",
             hint="apply one subfolder at a time, or load bulk data with `tiercast kv import`",
         )
 

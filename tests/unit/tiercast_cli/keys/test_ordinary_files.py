@@ -214,10 +214,12 @@ def test_a_slash_at_the_top_of_a_file_reaches_a_program_unchanged():
 
 def test_the_entries_of_an_env_file_can_keep_their_names():
     entries = {"DB_HOST": "a", "http_proxy": "b", "HTTP_PROXY": "c", "Logging__Level": "d", "my.name": "e"}
+    entries |= dict.fromkeys(("PYTHONUNBUFFERED", "GIT_COMMIT", "LD_SDK_KEY", "NPM_CONFIG_LOGLEVEL", "path"), "1")
     texts = keys(".env", "".join(f"{name}={value}\n" for name, value in entries.items()))
     converter = settings_variables.choose_for_role("shop/", None, keeps_names=True)
     assert converter.convert(texts) == entries
-    for name in ("LD_PRELOAD", "npm_config_script-shell", "a=b", "BASH_FUNC_ls%%"):
+    loaders = ("PYTHONPATH", "PYTHONWARNINGS", "GIT_SSH_COMMAND", "GIT_CONFIG_KEY_0", "LUA_INIT_5_4", "LD_AUDIT")
+    for name in (*loaders, "LD_PRELOAD", "npm_config_script-shell", "a=b", "BASH_FUNC_ls%%"):
         with pytest.raises(errors.UsageError):
             converter.convert({name: "x"})
 
