@@ -160,6 +160,13 @@ class Survey:
                     state = _state(response, one.state)
                     yield msgspec.structs.replace(one, host=name, server=name, site=site, state=state)
 
+    def departures(self) -> Iterator[reader_table.Departure]:
+        for server, response in self._known().items():
+            name, site = self.servers[server].name, self.servers[server].site
+            for one in response.content.departures:
+                program = msgspec.structs.replace(one.program, host=name, server=name, site=site)
+                yield reader_table.Departure(program, one.end)
+
     def stopped_servers(self) -> tuple[str, ...]:
         return self._names(self._ctx.component(Stopping) & self.servers.keys())
 

@@ -567,7 +567,7 @@ class ProcessRole:
 
     def _on_finished(self, status: int | None, detail: str) -> None:
         if self._settings is not None:
-            self._settings.on_finished()
+            self._settings.on_finished(is_clean=status == 0)
         if status == 0 and not self._daemonized:
             finished.mark_done(self._program)
             self._watch.handle(readiness.Finished(None))

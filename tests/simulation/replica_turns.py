@@ -23,12 +23,14 @@ KINDS = {  # the times after the start at which the program becomes ready, and e
 
 
 class Pod:
-    def __init__(self, service, name, saved):
-        self.service, self.name, self.number = service, name, 0
+    def __init__(self, service, name, saved, host):
+        self.service, self.name, self.host, self.number, self.stop_at = service, name, host or name, 0, math.inf
+        self.is_joining = service.canary_s > 0
+        """During a staged change, a pod starts with the previous values."""
         self.fallback = settings_fallback.Fallback(saved, TIMEOUT_S)
         self.taker = settings_turns.TurnTaker(self.fallback, "shop", name if service.commands_differ else "")
         self.is_connected, self.is_in_turn, self.report_at, self.summary = True, False, 0.0, None
-        self.fallback.on_values(service.newest, service.now)
+        self.fallback.on_values(service.good if self.is_joining else service.newest, service.now)
         self.start()
 
     @property
@@ -43,7 +45,11 @@ class Pod:
 
     def tick(self):
         fallback, now = self.fallback, self.service.now
-        if self.is_connected and fallback.newest is not self.service.newest:
+        if self.stop_at < math.inf:
+            self.drain(now)
+            return
+        self.is_joining = self.is_joining and not fallback.is_ready
+        if self.is_connected and not self.is_joining and fallback.newest is not self.service.newest:
             fallback.on_values(self.service.newest, now)
         if self.serves:
             fallback.on_ready(now)
@@ -58,18 +64,29 @@ class Pod:
         elif self.taker.ask(now, is_down=False).is_granted:
             if self.serves:
                 self.service.on_planned_stop(self)
-            fallback.on_stop(now)
+            self.stop_at = now + self.service.stop_delay_s
+            self.drain(now)
+        self.report_if_due(now)
+
+    def drain(self, now):
+        self.taker.observe(now, is_serving=False)
+        if now >= self.stop_at:
+            self.stop_at = math.inf
+            self.fallback.on_stop(now)
             self.start()
+        self.report_if_due(now)
+
+    def report_if_due(self, now):
         if self.is_connected and (now >= self.report_at or self.summary != self.taker.summarize(now)):
             self.report(now)
 
-    def report(self, now, *, is_closed=False):
+    def report(self, now, *, is_closed=False, end=""):
         turn, self.summary, self.number = self.taker.describe(now), self.taker.summarize(now), self.number + 1
         service, in_use = self.service, self.fallback.in_use
         revision = 0 if in_use is None else service.revision if in_use is service.newest else 1
         ack = readers.Ack(
-            prefix="/kv/shop/", id=self.name, host=self.name, number=self.number, turn=turn, closed=is_closed,
-            revision=revision,
+            prefix="/kv/shop/", id=self.name, host=self.host, number=self.number, turn=turn, closed=is_closed,
+            revision=revision, end=end,
         )  # fmt: skip
         service.table.report("shop", ack, now)
         acked = turn_grants.answer(
@@ -83,8 +100,8 @@ class Pod:
 
 
 class Service:
-    def __init__(self, size, *, commands_differ=False):
-        self.commands_differ, self.canary_s = commands_differ, 0.0
+    def __init__(self, size, *, commands_differ=False, stop_delay_s=0.0):
+        self.commands_differ, self.canary_s, self.stop_delay_s = commands_differ, 0.0, stop_delay_s
         self.now, self.collected_at, self.table, self.lost_responses = 0.0, 0.0, reader_table.Table(), 0
         self.good = self.newest = Values({"KIND": "good"}, "0")
         self.revision = 2
@@ -95,9 +112,9 @@ class Service:
         self.wait(70)
         self.fewest_serving = size
 
-    def add_pod(self, *, has_cache=True):
+    def add_pod(self, *, has_cache=True, host=""):
         self.added += 1
-        self.pods.append(Pod(self, f"pod{self.added}", self.good if has_cache else None))
+        self.pods.append(Pod(self, f"pod{self.added}", self.good if has_cache else None, host))
         return self.pods[-1]
 
     def change(self, kind):
@@ -119,11 +136,14 @@ class Service:
         for index, pod in enumerate(self.pods):
             pod.report_at = self.now + index * 7 % readers.REPORT_S
 
-    def remove_pod(self, pod, *, is_killed):
+    def remove_pod(self, pod, *, is_killed, has_finished=False):
         self.pods.remove(pod)
         if not is_killed:
+            end = readers.FINISHED if has_finished else readers.STOPPED * pod.fallback.is_ready
+            if has_finished:
+                pod.fallback.on_finished(self.now)
             pod.taker.observe(self.now, is_serving=False)
-            pod.report(self.now, is_closed=True)
+            pod.report(self.now, is_closed=True, end=end)
 
     def on_planned_stop(self, pod):
         pod.is_in_turn = True

@@ -26,7 +26,7 @@ class Service:
         self.terms, self.rng = live_turns.Terms(NEW, STAGE_S, **terms), random.Random(seed)
         self.lifetime_s, self.restart_s, self.is_observed, self.exception = lifetime_s, restart_s, is_observed, ""
         self.now, self.pids, self.starts, self.rejection = 0.0, itertools.count(1), {}, ""
-        self.taken_at = {}
+        self.taken_at, self.ending = {}, ""
         self.processes = [Process(replica, next(self.pids), OLD) for replica in range(replicas)]
         self.elect(collecting_s=0.0)
         for one in self.processes:
@@ -41,10 +41,10 @@ class Service:
         one.reports_at = self.now + readers.REPORT_S
         return self.table.report("shop", ack, self.now, str(one.pid) if self.is_observed else "")
 
-    def end(self, one):
+    def end(self, one, how=""):
         self.processes.remove(one)
-        if self.exception:
-            self.report(one, closed=True, callback_error=self.exception)
+        if self.exception or how or self.ending:
+            self.report(one, closed=True, callback_error=self.exception, end=how or self.ending)
         self.table.disconnect(str(one.pid), by_client=True, now=self.now)
         self.starts[one.replica] = self.now + self.restart_s
 
@@ -92,14 +92,76 @@ def test_the_others_follow_together_after_the_stage_time(is_observed, latest_s):
 @pytest.mark.parametrize("lifetime_s", [0, 1, 15, 29])
 @pytest.mark.parametrize("restart_s", [1, 10, math.inf])
 @pytest.mark.parametrize("is_observed", [True, False])
-def test_a_fatal_value_reaches_one_replica_even_through_a_failover(lifetime_s, restart_s, is_observed):
+@pytest.mark.parametrize("exception", ["", "SystemExit"])
+def test_a_fatal_value_reaches_one_replica_even_through_a_failover(lifetime_s, restart_s, is_observed, exception):
+    """Only a process that a signal has ended, and that nobody restarts, cannot be told from a scale-down."""
+    most = 2 if lifetime_s and restart_s == math.inf and not exception else 1
     for seed in range(20):
-        service = Service(5, lifetime_s=lifetime_s, restart_s=restart_s, is_observed=is_observed, seed=seed).run(
-            2 + seed
-        )
+        service = Service(5, lifetime_s=lifetime_s, restart_s=restart_s, is_observed=is_observed, seed=seed)
+        service.exception = exception
+        service.run(2 + seed)
         if seed % 2 and not service.rejection:
             service.elect()
-        assert (len(service.run().taken_at), "has ended with these values" in service.rejection) == (1, True), seed
+        assert len(service.run().taken_at) <= most, seed
+        assert "has ended with these values" in service.rejection, seed
+
+
+@pytest.mark.parametrize(("replicas", "how"), [(2, readers.FINISHED), (2, readers.STOPPED), (3, "")])
+@pytest.mark.parametrize("is_observed", [True, False])
+def test_after_a_scale_down_the_next_process_takes_the_turn(replicas, how, is_observed):
+    service = Service(replicas, restart_s=math.inf, is_observed=is_observed).run(5)
+    service.end(service.first, how)
+    assert not (how and service.queue.has_lost_first(service.table, service.now))
+    assert (len(service.run().taken_at), service.rejection) == (replicas, "")
+
+
+def test_the_last_process_does_not_try_values_with_which_another_one_was_killed():
+    service = Service(2, lifetime_s=15, restart_s=math.inf).run()
+    assert (len(service.taken_at), "has not been restarted" in service.rejection) == (1, True)
+
+
+@pytest.mark.parametrize(("restart_s", "reached"), [(2, 1), (math.inf, 2)])
+def test_values_with_which_two_processes_have_exited_with_code_0_go_no_further(restart_s, reached):
+    service = Service(5, lifetime_s=5, restart_s=restart_s)
+    service.ending = readers.FINISHED
+    assert (len(service.run().taken_at), ", as had " in service.rejection) == (reached, True)
+
+
+@pytest.mark.parametrize("how", ["", readers.FINISHED])
+@pytest.mark.parametrize("pause_s", [1, 8, 25])
+def test_a_rolling_update_rejects_nothing(how, pause_s):
+    for seed in range(10):
+        service = Service(4, seed=seed).run(5)
+        for old in service.rng.sample(service.processes, 4):
+            service.end(old, how)
+            service.run(pause_s)
+        assert ({one.revision for one in service.run(120).processes}, service.rejection) == ({NEW}, ""), seed
+
+
+def test_the_jobs_of_a_batch_may_finish_one_after_the_other():
+    service = Service(5, restart_s=math.inf).run(5)
+    for is_first in (True, False, True):
+        service.end(next(one for one in service.processes if (one.revision == NEW) == is_first), readers.FINISHED)
+        service.run(18)
+    assert ({one.revision for one in service.run().processes}, service.rejection) == ({NEW}, "")
+
+
+def test_each_run_of_a_cron_job_gets_the_change_at_once():
+    service = Service(1, lifetime_s=5, restart_s=55)
+    service.ending = readers.FINISHED
+    for _ in range(4):
+        assert [one.revision for one in service.run(3).processes] == [NEW]
+        service.run(57)
+    assert not service.rejection
+
+
+def test_a_successor_that_fails_with_the_previous_values_rejects_nothing():
+    service = Service().run(5)
+    service.end(service.first, readers.STOPPED)
+    service.exception = "ImportError"
+    for _ in range(12):
+        service.end(service.run(4).processes[-1])
+    assert (len(service.run(60).taken_at), service.rejection) == (3, "")
 
 
 @pytest.mark.parametrize("is_observed", [True, False])
@@ -147,7 +209,7 @@ def test_a_lost_connection_is_no_failure():
 
 def test_a_process_that_starts_while_the_first_one_runs_does_not_take_its_place():
     service = Service(lifetime_s=15, restart_s=math.inf).run(5)
-    service.starts[3] = service.now
+    service.starts[3], service.exception = service.now, "KeyError"
     assert (len(service.run().taken_at), "has not been restarted" in service.rejection) == (1, True)
 
 

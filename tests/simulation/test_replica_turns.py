@@ -192,14 +192,90 @@ def test_a_liveness_probe_does_not_pass_a_value_that_hangs_to_the_next_replica(i
     assert service.is_converged
 
 
-def test_a_holder_that_is_stopped_after_it_was_ready_delays_nobody():
-    service = replica_turns.Service(3)
-    service.change("good")
-    service.wait(3)
-    first = holder_of(service)
-    service.wait(replica_turns.START_S)
+def begin_staged_change(size, kind="good", **how):
+    """Return a service whose first replica has just got its turn, and that replica."""
+    service = replica_turns.Service(size, **how)
+    service.canary_s = limits.PROBATION_S
+    service.change(kind)
+    while not any(one.is_in_turn for one in service.pods):
+        service.wait(replica_turns.TICK_S)
+    return service, holder_of(service)
+
+
+@pytest.mark.parametrize(("after_s", "delay_s"), [(1, 0), (12, 30), (25, 30)], ids=["draining", "starting", "ready"])
+def test_after_a_scale_down_the_next_replica_takes_the_turn(after_s, delay_s):
+    service, first = begin_staged_change(3, stop_delay_s=10)
+    service.wait(after_s)
     service.remove_pod(first, is_killed=False)
-    service.wait(40)
+    service.wait(delay_s + readers.REPORT_S / 2)
+    assert len(service.stopped_for["1"]) == 2
+    service.wait(120)
+    assert (service.is_converged, service.fewest_serving) == (True, 1)
+
+
+def test_the_last_ready_replica_does_not_try_values_with_which_another_one_never_became_ready():
+    service, first = begin_staged_change(2, "hangs")
+    service.wait(15)
+    service.remove_pod(first, is_killed=False)
+    service.wait(readers.TURN_S - 10)
+    assert (service.stopped_for["1"], service.fewest_serving) == ({first.name}, 1)
+
+
+@pytest.mark.parametrize("ends", ["stopped before it is ready", "finished"])
+def test_values_go_no_further_if_the_next_replica_ends_too(ends):
+    service, _ = begin_staged_change(5, "hangs" if ends != "finished" else "good")
+    for _ in range(2):
+        pod = holder_of(service)
+        service.wait(15)
+        service.remove_pod(pod, is_killed=False, has_finished=ends == "finished")
+        service.wait(33)
+    assert len(service.stopped_for["1"]) == 2
+    assert all("has ended twice" in one.taker.rejection for one in service.pods)
+
+
+@pytest.mark.parametrize("after_s", [15, 40], ids=["before it is ready", "after it was ready"])
+def test_a_liveness_probe_fails_a_staged_change_on_one_host(after_s):
+    service, pod = begin_staged_change(3, "hangs" if after_s == 15 else "good")
+    for _ in range(2):
+        service.wait(after_s)
+        service.remove_pod(pod, is_killed=False)
+        service.wait(1)
+        pod = service.add_pod(host=pod.host)
+        service.wait(replica_turns.START_S + 2)
+    assert (service.fewest_serving, all("has ended twice" in one.taker.rejection for one in service.pods)) == (2, True)
+
+
+@pytest.mark.parametrize("kind", ["good", "exits_late"])
+@pytest.mark.parametrize("keeps_names", [False, True])
+def test_a_rolling_update_leaves_the_trial_to_one_pod_at_a_time(kind, keeps_names):
+    service, first = begin_staged_change(4, kind)
+    service.wait(20)
+    for old in sorted(service.pods, key=lambda one: one is not first):
+        service.remove_pod(old, is_killed=False)
+        service.wait(1)
+        service.add_pod(has_cache=False, host=old.host if keeps_names else "")
+        service.wait(replica_turns.START_S + 2)
+        assert sum(one.fallback.running is service.newest for one in service.pods) <= 1
+    service.wait(150)
+    assert service.is_converged if kind == "good" else len(service.stopped_for["1"]) == 2
+
+
+@hypothesis.settings(max_examples=20)
+@hypothesis.given(strategies.sampled_from([4, 9]), draw_steps("scale_up", "scale_down", "replace", "finish"))
+def test_ordinary_events_never_reject_good_values_or_hold_them_up(size, steps):
+    service, _ = begin_staged_change(size, stop_delay_s=5)
+    interrupted = 0
+    for step, index, pause_s in steps:
+        pod = service.pods[index % len(service.pods)]
+        is_trying = pod.is_in_turn or pod.fallback.running is service.newest
+        if step != "scale_up" and len(service.pods) > 3 and interrupted + is_trying < 2:
+            interrupted += is_trying
+            service.remove_pod(pod, is_killed=False, has_finished=step == "finish" and pod.serves)
+        if step in {"scale_up", "replace"}:
+            service.add_pod(has_cache=False)
+        service.wait(pause_s)
+        assert not any(one.taker.rejection for one in service.pods)
+    service.wait(280)
     assert service.is_converged
 
 

@@ -16,6 +16,9 @@ INVALID_SITE = "invalid_site"
 STATES = (REJECTED, CALLBACK_FAILED, WAITING, FAILED, BASE, INVALID_SITE, DOWN, SILENT, UNKNOWN, CURRENT)
 """The states of a program, in the order in which they need attention. `Readers` describes and counts each of them."""
 
+FINISHED, STOPPED = "finished", "stopped"
+"""The orderly ends of a process: with exit code 0, and by a request from outside while it was healthy."""
+
 OVERRIDDEN = 16  # keys in one report; those that have changed last come first
 OVERRIDDEN_SECRET = -1  # in place of a key's revision
 TURN_S = 600.0  # a replica that has vanished during its turn, perhaps because of the values, keeps the turn this long
@@ -121,6 +124,8 @@ class Ack(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True,
     has last seen it change, or 0. With null instead, the variable has the key's value anyway. A secret whose
     variable has another value comes with -1.
     """
+    end: _Name = ""
+    """In the last report, `finished` or `stopped` if the process ends in an orderly way."""
 
     @property
     def awaits_turn(self) -> bool:

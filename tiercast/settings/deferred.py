@@ -8,6 +8,7 @@ import os
 import threading
 from typing import TypeVar
 
+from tiercast import errors
 from tiercast.api import readers
 from tiercast.connection.portable import runtimes
 from tiercast.settings import base_reads, caches, live, models, reports, sources
@@ -53,6 +54,22 @@ class DeferredSettings(live.Settings[_M]):
         """Return the settings that the program's replicas keep instead of `latest`. An outage causes no delay."""
         kept = None if self.error else runtimes.run(self._read_kept(runtimes.BLOCKING, replica_set))
         return None if _are_equal(kept, self.latest) else kept
+
+    def read_previous(self) -> live.Converted[_M] | None:
+        """If a staged change of `latest` is running, return the settings from before it, unless they are lost."""
+        staged, previous = self.latest.snapshot.staged, None
+        if staged and isinstance(self._source, sources.Store):
+            with contextlib.suppress(errors.TiercastError, runtimes.Interrupted):
+                runtime = runtimes.Limited(runtimes.BLOCKING, live.READ_S)
+                previous = self._to_converted(runtimes.run(self._source.read_before(runtime, min(staged))))
+        return None if _are_equal(previous, self.latest) else previous
+
+    def has_staged_change(self) -> bool:
+        """Ask the coordinator whether a staged change of the folder is running. During an outage, one may be."""
+        assert isinstance(self._source, sources.Store)
+        with contextlib.suppress(errors.TiercastError, runtimes.Interrupted):
+            return runtimes.run(self._source.has_staged_change(runtimes.Limited(runtimes.BLOCKING, live.READ_S)))
+        return True
 
     def convert(self, snapshot: sources.Snapshot) -> live.Converted[_M] | None:
         """Return the settings of any snapshot, or None if it is invalid."""

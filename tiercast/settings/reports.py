@@ -4,6 +4,7 @@ Invariant: only a thread of its own waits for a response, so no call of the prog
 """
 
 import atexit
+import collections
 import contextlib
 import functools
 import itertools
@@ -25,13 +26,14 @@ from tiercast.api import readers
 from tiercast.common import backoff, limits, redaction, wording
 from tiercast.connection import api_client, local_socket
 from tiercast.connection.portable import agent, ownership, runtimes, threads
-from tiercast.settings import cache_file
+from tiercast.settings import cache_file, process_end
 
 RETRY_S = 0.25  # at the beginning of an outage
 REFUSED_S = 25.0  # the next coordinator must get a report before it considers its list complete
 SPACING_S = 0.05  # so that a busy folder does not use up the token's rate limit
 YIELD_S = 0.002  # for a thread that runs only while a request of uWSGI waits
 EXIT_S = 0.5  # how long an exiting process lets its last reports leave
+CORRECTION_S = 30.0  # a process that fails this soon after closing its settings may have failed because of them
 PROBLEM_S = 5.0  # after this time, a worker restores the problem that an exiting worker has removed
 SITE_VARIABLE = "TIERCAST_SITE"
 STATE_VARIABLE = "TIERCAST_STATE"
@@ -41,6 +43,10 @@ Send = Callable[[readers.Ack], float]
 """Delivers a report, and returns the seconds until the next one is due. Raises `TiercastError` on failure."""
 _LOG = logging.getLogger("tiercast")
 _reporters = ownership.PerProcess["weakref.WeakSet[Reporter]"](weakref.WeakSet)
+_closed = ownership.PerProcess["collections.deque[tuple[float, Send, readers.Ack]]"](
+    lambda: collections.deque(maxlen=4)
+)
+"""The latest reports of an orderly end that were sent before the exit code was known, with their times."""
 
 
 class Status(NamedTuple):
@@ -71,7 +77,9 @@ class Reporter:
         self._wake = threading.Lock()
         """Released to wake the thread. Unlike an `Event`, it is safe in a signal handler."""
         self._must_repeat = self._keeps_rejection = False
-        self._fatal_error = ""
+        self._outcome = process_end.Outcome()
+        self.program_end = ""
+        """For a supervisor, the field `end` of its last report."""
         self.needs_response = bool(os.environ.get(SITE_VARIABLE))
         """Whether a response may have a warning about the site's own values, or grant a turn."""
         self.overridden: dict[str, int | None] = {}
@@ -112,10 +120,11 @@ class Reporter:
         self._must_repeat = True
         self._interrupt_wait()
 
-    def close(self, *, has_failed: bool = False) -> None:
+    def close(self, *, has_failed: bool = False, is_exiting: bool = False) -> None:
         """Send the last report. It has a rejection or a reason only if that is why the program ends."""
         if not self.is_closed:
-            self._keeps_rejection, self._fatal_error, self.is_closed = has_failed, _find_fatal_error(), True
+            self._outcome = process_end.find_outcome(is_exiting=is_exiting)
+            self._keeps_rejection, self.is_closed = has_failed, True
             self._interrupt_wait()
             if has_failed:
                 self._start_once()
@@ -123,6 +132,7 @@ class Reporter:
 
     def _start_once(self) -> None:
         if self._send is not None and self._unstarted.acquire(blocking=False):
+            process_end.watch()
             with threads.without_signals():
                 self.thread = threads.start("report", self._run)
             if not _reporters.get() and (multiprocessing := sys.modules.get("multiprocessing.util")):
@@ -136,14 +146,16 @@ class Reporter:
     def _next_ack(self, *, is_last: bool = False) -> readers.Ack:
         number, status = next(self._numbers), self._get_status()  # in this order, so a higher number is never older
         self._last_sent, self._next_at = status, time.monotonic() + SPACING_S
+        end = ""
         if is_last and not self._keeps_rejection:
-            status = Status(restarts=True) if status.restarts else Status(callback_error=self._fatal_error)
+            end = self.program_end if status.restarts else self._outcome.end
+            status = Status(restarts=True) if status.restarts else Status(callback_error=self._outcome.error)
         return readers.Ack(
             prefix=self._prefix, id=self._id, number=number, host=self._host, program=self._program, pid=os.getpid(),
             closed=is_last, revision=status.revision, keys=status.keys, rejected=status.rejected,
             reason=_fit(status.reason), postponed=_fit(status.postponed), callback_error=_fit(status.callback_error),
             secrets=status.secrets, restarts=status.restarts, ready_timeout_s=status.ready_timeout_s,
-            staged=status.staged, has_waited=status.has_waited, overridden=self.overridden,
+            staged=status.staged, has_waited=status.has_waited, overridden=self.overridden, end=end,
         )  # fmt: skip
 
     def _run(self) -> None:
@@ -158,7 +170,9 @@ class Reporter:
             try:
                 if must_confirm or not self._report_over_watch(is_periodic=True):
                     self._failures += 1  # until the report is accepted
-                    pause_s, self._failures = self._send(self._next_ack(is_last=is_last)), 0
+                    if (ack := self._next_ack(is_last=is_last)).end and not ack.restarts:
+                        _closed.get().append((time.monotonic(), self._send, ack))
+                    pause_s, self._failures = self._send(ack), 0
             except errors.TiercastError as error:
                 is_refused = not transport.is_temporary(error)
                 pause_s = REFUSED_S if is_refused else backoff.delay_s(self._failures - 1, RETRY_S, readers.ATTEMPT_S)
@@ -183,7 +197,12 @@ def post_ack(api: transport.Transport, ack: readers.Ack) -> readers.Acked:
     """Deliver a report to the coordinator."""
     ack = msgspec.structs.replace(ack, site=_fit(os.environ.get(SITE_VARIABLE, "")))
     ask = api_client.post(direct_requests.ACK, msgspec.json.encode(ack), "")
-    acked = api.once(readers.ATTEMPT_S).call(ask).as_(readers.Acked)
+    try:
+        acked = api.once(readers.ATTEMPT_S).call(ask).as_(readers.Acked)
+    except errors.TiercastError as error:
+        if not ack.end or api_client.code_of(error) != errors.UsageError.code:
+            raise
+        return post_ack(api, msgspec.structs.replace(ack, end=""))  # release 0.13.0 rejects the field
     if acked.warning:
         _warn_once(acked.warning)
     # The first report may overtake the direct connection, whose end is all that shows a worker's exit by a signal.
@@ -214,6 +233,8 @@ class AgentReports:
             except errors.TiercastError as error:
                 if transport.is_temporary(error):
                     raise
+                if ack.end and isinstance(error, errors.UsageError):  # release 0.13.0 rejects the field
+                    return self.send(msgspec.structs.replace(ack, end=""))
                 _LOG.debug("cannot report the settings in %s: %s", ack.prefix, error.message)
                 if not isinstance(error, errors.NotAllowedError):
                     break
@@ -275,10 +296,12 @@ def after_last_reports(client: object, action: Callable[[], None]) -> None:
         action()
 
 
-def _find_fatal_error() -> str:
-    """Return the type of the exception that is leaving a `with` block, or that has ended the main thread."""
-    error = sys.exception() or getattr(sys, "last_value", None)
-    return "" if error is None or (isinstance(error, SystemExit) and not error.code) else type(error).__name__
+def _correct_last_reports(error: str) -> None:
+    """Report that a process fails, although it has closed its settings in an orderly way."""
+    for sent_at, send, ack in list(_closed.get()):
+        if time.monotonic() < sent_at + CORRECTION_S:
+            with contextlib.suppress(errors.TiercastError):
+                send(msgspec.structs.replace(ack, number=ack.number + 1, end="", callback_error=error))
 
 
 def _fit(text: str) -> str:
@@ -301,5 +324,9 @@ def _join(reporters: list[Reporter], timeout_s: float) -> None:
 def _close_all() -> None:
     """Keep a program that has ended from being awaited."""
     for reporter in (reporters := _running_reporters()):
-        reporter.close()
+        reporter.close(is_exiting=True)
     _join(reporters, EXIT_S)
+    if _closed.get() and (error := process_end.find_outcome(is_exiting=True).error):
+        thread = threads.start("report", functools.partial(_correct_last_reports, error))
+        if thread is not None:
+            thread.join(EXIT_S)

@@ -166,6 +166,10 @@ class Store:
             _apply(self.prefix, dict.fromkeys(self.implied_markers, ""), events), found.revision, self._known
         )
 
+    async def has_staged_change(self, runtime: runtimes.Runtime) -> bool:
+        api = self._get_api().on(runtime).once()
+        return bool((await key_requests.read_all(api.read, {"key": self.prefix, "prefix": True})).staged)
+
     def ask_for_turn(self, ack: readers.Ack) -> readers.Acked:
         return reports.post_ack(self._get_api(), ack)
 

@@ -105,6 +105,10 @@ class TurnTaker[V: Values]:
         """Stop asking, and give back a turn that has not been used."""
         self.decision = None
 
+    def leave(self) -> None:
+        """Give up the request and the turn, because the replica is being stopped for a reason of its own."""
+        self.decision, self._holds_until = None, -math.inf
+
     def describe(self, now: float) -> readers.Turn:
         """Return the state for a report."""
         ready_s = max(0.0, now - self._ready_at) if self._ready_at < math.inf else None

@@ -143,7 +143,7 @@ class RoleSettings:
         self._unavailable: errors.TiercastError | None = None
         self._is_withdrawn = False
         """Whether the folder is not published to this server."""
-        self._postponed = self._save_problem = self._unhealthy = ""
+        self._postponed = self._save_problem = self._unhealthy = self._end = ""
         self._busy_since = self._started_at = math.inf
         self._starts = program_starts.Starts(self._stored.longest_start if self._stored else None)
         self._is_switching = self._is_finished = self._is_stopping = self._may_start = False
@@ -163,9 +163,10 @@ class RoleSettings:
 
     def stop_restarting(self) -> None:
         """Leave the program alone from now on, because the role is stopping."""
+        self._end = readers.STOPPED if self._fallback.is_ready and self._passes_probes else self._end
         self._is_stopping = True
         self._deciding.cancel()
-        self._turns.withdraw()
+        self._turns.leave()
         self._changed()
 
     async def close(self) -> None:
@@ -229,9 +230,9 @@ class RoleSettings:
         self._changed()
         return is_suspected
 
-    def on_finished(self) -> None:
+    def on_finished(self, *, is_clean: bool) -> None:
         """Note that the program has exited, and that its restart policy leaves it stopped."""
-        self._is_finished, self._is_switching = True, False
+        self._is_finished, self._is_switching, self._end = True, False, readers.FINISHED if is_clean else ""
         self._changed()
 
     def adjust(self, report: role.Report) -> role.Report:
@@ -441,7 +442,7 @@ class RoleSettings:
         fallback, latest, name = self._fallback, self._latest, self._context.role
         ack = readers.Ack(prefix=self._feed.prefix, id=name[: limits.NAME_CHARACTERS], program=name, role=name)
         if self._is_finished or latest is None:
-            return msgspec.structs.replace(ack, closed=self._is_finished)
+            return msgspec.structs.replace(ack, closed=self._is_finished, end=self._end if self._is_finished else "")
         used = None if fallback.in_use is None else fallback.in_use.snapshot
         if (
             used is None

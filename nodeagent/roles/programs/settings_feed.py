@@ -96,7 +96,7 @@ class Feed:
         try:
             line = await self._ask({"ack": fields}, TURN_S if ack.turn else readers.ATTEMPT_S)
         except errors.UsageError:
-            if fields.pop("overridden", None) is None:
+            if fields.pop("end", None) is None:
                 raise
             line = await self._ask({"ack": fields})
         return msgspec.json.decode(line, type=readers.Acked)

@@ -9,6 +9,7 @@ Invariants:
 """
 
 import collections
+import heapq
 import itertools
 import pathlib
 from collections.abc import Awaitable, Callable, Iterator
@@ -197,6 +198,7 @@ class LocalReaders:
         found += self._find_unreported_rejections(query, {(one.role, one.prefix) for one in found}, revision, now)
         found += self._roles_without_reports(query.prefix, {one.role for one in found}, now)
         found = list(self._with_health(found, query.prefix, now))
+        departures = self._table.find_departures(query.prefix, now)
         return reader_table.ServerReaders(
             generation,
             revision,
@@ -205,6 +207,7 @@ class LocalReaders:
             self._collecting_s(now),
             self._table.has_overflow(query.prefix),
             tuple(itertools.islice((one for one in self._table.find_ended(query.prefix, now) if not one.role), ENDED)),
+            departures=tuple(heapq.nsmallest(ENDED, departures, key=lambda one: one.program.age_s)),
         )
 
     def _find_unreported_rejections(

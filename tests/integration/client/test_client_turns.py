@@ -275,6 +275,36 @@ def test_a_fatal_value_reaches_one_replica_and_goes_back(folder, tmp_path):
     assert [line for line in (tmp_path / "used").read_text().splitlines() if "fatal" in line] == [f"{first} fatal"] * 2
 
 
+def test_a_new_process_of_kv_exec_starts_with_the_previous_values_and_has_no_veto_if_it_fails(folder):
+    def launch(script):
+        system, words = folder.system, ["kv", "exec", folder.prefix, "--env-prefix=", "--restart", "--ready", "true"]
+        login = {
+            "TIERCAST_SERVER": system.url,
+            "TIERCAST_CA": str(system.ca),
+            "TIERCAST_TOKEN": system.world.token.text,
+        }
+        command = [sys.executable, "-c", "from tiercast_cli import main; main.main()", *words, "--", "sh", "-c", script]
+        process = stack.enter_context(
+            subprocess.Popen(command, env=os.environ | login, stdout=subprocess.PIPE, text=True)
+        )
+        stack.callback(process.terminate)
+        return process
+
+    with contextlib.ExitStack() as stack:
+        stack.enter_context(folder.system.client().settings(folder.prefix, Shop))
+        folder.await_readers(current=1)
+        folder.stage(mode="new")
+        conditions.until(lambda: folder.change.is_written, "the change reaches the folder")
+        broken = launch("echo $MODE; exit 7")
+        assert (broken.stdout.read(), broken.wait()) == ("old\n", 7)
+        working = launch("echo $MODE; exec sleep 600")
+        assert [working.stdout.readline() for _ in range(2)] == ["old\n", "new\n"]
+        folder.await_readers(current=2)
+        found = folder.system.request(V.KV_READERS, readers.ListReaders(prefix=folder.prefix))["readers"]
+        assert [one["failed_ago_s"] for one in found] == [[], []]
+        folder.abort()
+
+
 def test_a_granted_turn_lets_the_process_read_again(monkeypatch):
     source, grants = sources.Store(lambda: None, "shop/", None), []
     monkeypatch.setattr(source, "ask_for_turn", lambda _ack: readers.Acked(turn=readers.TurnDecision(is_granted=True)))

@@ -184,7 +184,7 @@ def test_a_holder_that_is_stopped_keeps_its_turn_and_has_failed_after_the_second
     conditions.until(lambda: sum(turn.is_starting for turn in reported_turns(service)) == 1)
     conditions.until(lambda: len(service.starts_with("hangs")) == 2)
     second.terminate()
-    service.await_readers(f"(pid {second.pid}) has ended twice")
+    service.await_readers(f"has ended twice with these values, last on {os.uname().nodename} (pid {second.pid})")
     assert service.starts_with("hangs") == [name, name]
 
 

@@ -282,8 +282,12 @@ def test_each_worker_counts_once_and_none_remains_after_a_normal_exit(system, cl
 @pytest.mark.parametrize(
     ("ending", "cause"),
     [
-        ("pass", "exited by itself"),
-        ("with settings: sys.exit(0)", "exited by itself"),
+        ("pass", "exited with code 0"),
+        ("sys.exit(0)", "exited with code 0"),
+        ("sys.exit(1)", "ended with SystemExit"),
+        ("raise KeyboardInterrupt", "stopped from outside"),
+        ("settings.close(); sys.exit('wrong size')", "ended with SystemExit"),
+        ("with settings: sys.exit(0)", "exited with code 0"),
         ("with settings: sys.exit(1)", "ended with SystemExit"),
         ("with settings: 1 / 0", "ended with ZeroDivisionError"),
         ("1 / 0", "ended with ZeroDivisionError"),
@@ -306,6 +310,28 @@ def test_the_successor_of_a_process_shows_how_that_process_has_ended(
         with subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, stderr=subprocess.DEVNULL):
             (found,) = await_states(system, folder, "current")
     assert [cause in one for one in found["failure_causes"]] == [True]
+
+
+@pytest.mark.parametrize("method", ["fork", "forkserver", "spawn"])
+def test_a_worker_that_fails_beside_its_parent_is_a_failure(system, client, folder, environment, tmp_path, method):
+    ending = "sys.exit(3)" if method == "spawn" else "1 / 0"
+    program = f"""
+        import dataclasses, multiprocessing, os, sys, tiercast
+        from tiercast.settings import reports
+        reports.EXIT_S = 100
+        settings = tiercast.Client().settings("{folder}", dataclasses.make_dataclass("Pool", [("size", int)]))
+        def work():
+            settings.current
+            {ending}
+        if __name__ == "__main__":
+            multiprocessing.get_context("{method}").Process(target=work).start()
+            os.read(0, 1)
+    """
+    client.put(f"{folder}size", "1")
+    (script := tmp_path / "shop.py").write_text(textwrap.dedent(program))
+    with subprocess.Popen([sys.executable, script], env=environment, stdin=subprocess.PIPE, stderr=subprocess.DEVNULL):
+        causes = conditions.until(lambda: [why for one in listed(system, folder) for why in one["failure_causes"]])
+    assert causes[0].endswith("ZeroDivisionError" if ending == "1 / 0" else "SystemExit")
 
 
 @pytest.mark.parametrize(

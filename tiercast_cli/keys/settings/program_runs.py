@@ -13,12 +13,13 @@ from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from tiercast import errors
+from tiercast.api import readers
 from tiercast.common import limits, redaction, wording
 from tiercast.common import settings as process_settings
 from tiercast.settings import deferred
 from tiercast_cli.console import session
 from tiercast_cli.keys import kv_programs, user_command
-from tiercast_cli.keys.settings import program_turns, program_values
+from tiercast_cli.keys.settings import program_joining, program_turns, program_values
 from tiercast_core.settings import overrides, program_starts, settings_fallback, settings_variables
 
 STARTUP_S = 1.0  # no program counts as ready sooner, so that one that exits immediately confirms nothing
@@ -66,7 +67,8 @@ class Runner:
         self._values = program_values.Keeper(console, settings)
         self._overrides = overrides.Overrides(variables, console.environment)
         kept = settings.read_kept(turns.name if turns else "")
-        self._fallback = self._values.load_fallback(kept, has_check=bool(options.ready))
+        self._joining = program_joining.Joining(settings, takes_turns=turns is not None)
+        self._fallback = self._values.load_fallback(kept or self._joining.previous, has_check=bool(options.ready))
         self._history = program_starts.Starts(settings.loaded.longest_start if settings.loaded else None)
         self._patience = 1
         """Multiplies the timeout. It doubles whenever the program has missed the timeout with all values."""
@@ -106,6 +108,8 @@ class Runner:
         self._history.on_start(now, name, has_probe=has_check, is_attempt=self._fallback.can_fall_back)
         self._update_timeout()
         self._report()
+        if self._joining.previous is not None:
+            self._console.message("starting with the previous values, because a staged change is still on trial")
         starting = user_command.start(self._words, values.variables, is_tied=True)
         with kv_programs.start_forwarding_signals(starting, terminal=self._console.terminal) as (command, received):
             command.stops_main_only = self._options.stops_main_only
@@ -122,7 +126,9 @@ class Runner:
                 self._announce_restart(values)
                 self._look_for_port(command)
                 self._drain(command, received)
+                self._note_stop(received)
                 self._fallback.on_stop(time.monotonic())
+            self._joining.previous = None
             self._report()
             code = _stop(command)
             return code if _must_end(received) else None
@@ -196,6 +202,11 @@ class Runner:
             time.sleep(_POLL_S)
             command.reap()
 
+    def _note_stop(self, received: list[int]) -> None:
+        """A program that is stopped while it is not healthy may hang because of its values."""
+        is_healthy = self._fallback.is_ready and not (self._relapses or self._misses or self._fallback.is_undecided)
+        self._settings.reporter.program_end = readers.STOPPED if is_healthy and _must_end(received) else ""
+
     def _observe_outage(self, *, is_serving: bool) -> None:
         """Tell the load balancer and the other replicas at once that they cannot rely on this one."""
         if not is_serving:
@@ -247,11 +258,16 @@ class Runner:
     def _on_exit(self, command: user_command.UserCommand, received: list[int]) -> int | None:
         code, now, fallback = kv_programs.exit_code(command.process.returncode), time.monotonic(), self._fallback
         if _is_requested_exit(command, received, code):
+            self._note_stop(received)
             return kv_programs.exit_code(command.wait())
         self._take_latest()
+        if self._joining.previous is not None and (code or self._options.ready):
+            self._console.message(f"the program exited with code {code} before it had tried the staged change")
+            return kv_programs.exit_code(command.wait())
         has_lasted = self._is_service or self._starts > 1 or now - self._started_at >= limits.PROBATION_S
         self._is_service, self._has_ended = bool(code) and has_lasted, True
         if not (code or self._options.ready):
+            self._settings.reporter.program_end = readers.FINISHED
             fallback.on_finished(now)
             self._report()
             return kv_programs.exit_code(command.wait())
@@ -313,7 +329,8 @@ class Runner:
         return wording.escape_line_breaks(f"with {place}, {reason}")
 
     def _take_latest(self) -> None:
-        latest, known = self._settings.latest, self._latest
+        has_lasted = bool(self._options.ready) or time.monotonic() >= self._started_at + UNCHECKED_S
+        latest, known = self._joining.choose(has_started=self._fallback.is_ready and has_lasted), self._latest
         if known is None or known.converted is not latest:
             if known is None or known.converted.settings != latest.settings:
                 warn_of_overrides(self._console, latest.settings)

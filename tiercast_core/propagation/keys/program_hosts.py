@@ -1,9 +1,14 @@
 """Counts the failures of one program on one host, from the reports of its processes. The module is pure.
 
-A supervisor such as `kv exec` reports the failures of its program itself. Any other process cannot be relied on to say
-why it ends: an uncaught exception sends a last report, and SIGTERM sends none. Such a program has failed if a process
-ends and a new one reports from the same host, while no other process of the program runs there. A scale-down or a
-rolling deployment therefore causes no failure, and neither does a server that recycles its workers.
+A supervisor such as `kv exec` reports the failures of its program itself. Any other process says in its last report
+whether it has crashed or has ended in an orderly way, but a signal leaves no report, whether it is SIGKILL or SIGTERM.
+
+Invariants:
+
+- A crash is a failure, even beside living processes. Processes that crash together count as one failure.
+- Any other end is a failure only if a new process follows on the same host, and none has run there in between, or if
+  the new processes keep being killed. A scale-down, a rolling update or recycled workers therefore cause no failure.
+- The end of a process that was waiting for its turn says nothing about the new values, and is no failure.
 """
 
 import collections
@@ -17,8 +22,13 @@ from tiercast.common import limits
 KEPT = 10  # failures; a verdict needs only the last few
 EXITED = "the process has exited by itself, with an unknown exit code"
 COMPLETED = "the program has exited with code 0"
-ORDINARY_ENDS = EXITED, COMPLETED
+STOPPED = "the process was stopped from outside"
+RAN_AGAIN = "the job has finished, and has run again later"
+"""No verdict counts this as a failure, but it shows that the program runs regularly."""
+KILLED = "the process was killed, or has ended abruptly"
+ORDINARY_ENDS = EXITED, COMPLETED, STOPPED, RAN_AGAIN
 """The causes of a failure with which a batch worker or a recycled worker ends."""
+SUCCESSOR_S = 30.0  # for a supervisor to restart a process; a live one reports again sooner
 Key = tuple[str, ...]
 
 
@@ -27,6 +37,21 @@ class Failure(NamedTuple):
     cause: str
     is_within_session: bool = False
     """Whether the successor is in the same session, so that a parent such as gunicorn has outlived the failure."""
+
+
+class End(NamedTuple):
+    """The end of a process that has no successor yet."""
+
+    started_at: float
+    failure: Failure
+    kind: str
+    """The field `end` of its last report."""
+    has_waited: bool
+    """Whether it was waiting for its turn."""
+
+    @property
+    def is_crash(self) -> bool:
+        return self.failure.cause not in {KILLED, *ORDINARY_ENDS}
 
 
 def keep_latest(failures: Iterable[Failure]) -> tuple[Failure, ...]:
@@ -45,10 +70,10 @@ def announces_failure(ack: readers.Ack) -> bool:
 
 def _describe_end(last: readers.Ack) -> str:
     if not last.closed:
-        return "the process was killed, or has ended abruptly"
+        return KILLED
     if last.callback_error:
         return f"the process has ended with {last.callback_error[: limits.NAME_CHARACTERS]}"
-    return EXITED
+    return {readers.FINISHED: COMPLETED, readers.STOPPED: STOPPED}.get(last.end, EXITED)
 
 
 class Host:
@@ -63,18 +88,32 @@ class Host:
         """When a process was replaced without a failure. One round of replacements counts once."""
         self._running: dict[Key, float] = {}
         """When each process would fall silent."""
-        self._ended: dict[Key, tuple[float, Failure]] = {}
-        """The start and the end of each process that has no successor yet."""
+        self._ended: dict[Key, End] = {}
         self._session = 0
 
     @property
     def has_process(self) -> bool:
         return bool(self._running)
 
+    @property
+    def ends(self) -> Iterable[End]:
+        return self._ended.values()
+
+    def list_failures(self, now: float) -> tuple[Failure, ...]:
+        """Return `failures`, and the crashes that a surviving process has not made up for. Each worker that stays down
+        counts on its own.
+        """
+        if not (self._ended and self._running):
+            return self.failures
+        crashes = sorted(one.failure for one in self._ended.values() if one.is_crash and self._is_new_failure(one))
+        down = [one for one in crashes if now >= one.at + SUCCESSOR_S]
+        return keep_latest((*self.failures, *(down or crashes[:1])))
+
     def on_session(self, session: int) -> None:
         """Record the session of a new process before its first report, if that is known."""
         is_same, self._session = session == self._session, session
-        self._ended = {key: (at, end._replace(is_within_session=is_same)) for key, (at, end) in self._ended.items()}
+        for key, end in self._ended.items():
+            self._ended[key] = end._replace(failure=end.failure._replace(is_within_session=is_same))
 
     def on_report(self, key: Key, ack: readers.Ack, previous: readers.Ack | None, now: float, silent_at: float) -> None:
         """`previous` is the last report of the same process."""
@@ -82,18 +121,39 @@ class Host:
         if announces_failure(ack) and (previous is None or not announces_failure(previous) or ack.rejected):
             self.failures = keep_latest((*self.failures, Failure(now, "")))
         if previous is None and self._ended:
-            started_at, last_end = map(max, zip(*self._ended.values(), strict=True))
-            self._ended = {}
-            if not (ack.restarts or any(now < until for until in self._running.values())):
-                self.failures = keep_latest((*self.failures, last_end))
-            elif started_at >= max(self.replacements, default=-math.inf):
+            ends, self._ended = list(self._ended.values()), {}
+            if failure := None if ack.restarts else self._find_failure(ends, now):
+                self.failures = keep_latest((*self.failures, failure))
+            elif max(one.started_at for one in ends) >= max(self.replacements, default=-math.inf):
                 self.replacements = (*self.replacements, now)[-KEPT:]
+        self._ended.pop(key, None)
         self._running[key] = silent_at
 
-    def on_end(self, key: Key, ack: readers.Ack, started_at: float, ended_at: float) -> None:
+    def _find_failure(self, ends: list[End], now: float) -> Failure | None:
+        """Return the failure among the ends that a new process follows."""
+        if any(now < until for until in self._running.values()):
+            blamed = [one for one in ends if (one.is_crash or self._is_killed_again(one)) and self._is_new_failure(one)]
+        else:
+            blamed = [one for one in ends if not one.has_waited]
+        if not blamed:
+            return None
+        worst = max(blamed, key=lambda one: (one.is_crash, one.failure.at))
+        is_next_run = worst.kind and now > worst.failure.at + SUCCESSOR_S
+        return worst.failure._replace(cause=RAN_AGAIN) if is_next_run else worst.failure
+
+    def _is_killed_again(self, end: End) -> bool:
+        """A rolling restart ends each old process once, but never the young ones that have replaced them."""
+        is_successor = bool(self.replacements) and end.started_at >= self.replacements[-1]
+        return end.failure.cause == KILLED and is_successor and end.failure.at < end.started_at + limits.PROBATION_S
+
+    def _is_new_failure(self, end: End) -> bool:
+        last_at = self.failures[-1].at if self.failures else -math.inf
+        return not end.has_waited and (end.started_at >= last_at or end.failure.at > last_at + SUCCESSOR_S)
+
+    def on_end(self, key: Key, ack: readers.Ack, started_at: float, ended_at: float, *, has_waited: bool) -> None:
         """Record the end of a process, given its last report."""
         if self._running.pop(key, None) is not None and not announces_failure(ack):
-            self._ended[key] = started_at, Failure(ended_at, _describe_end(ack))
+            self._ended[key] = End(started_at, Failure(ended_at, _describe_end(ack)), ack.end, has_waited)
 
     def forget(self, key: Key) -> None:
         self._running.pop(key, None)

@@ -45,6 +45,15 @@ class Query(msgspec.Struct, frozen=True):
     """If a staged change of the folder is running, for how long the first replica of a role must be ready with it."""
 
 
+class Departure(msgspec.Struct, frozen=True):
+    """The end of a process that has left its program without a process on that host."""
+
+    program: readers.Reader
+    """Only the fields that identify the program are set, and `age_s` is the time since the end."""
+    end: str
+    """The field of `readers.Ack`."""
+
+
 class ServerReaders(msgspec.Struct, frozen=True, omit_defaults=True):
     """An agent's response to a `Query`."""
 
@@ -62,6 +71,8 @@ class ServerReaders(msgspec.Struct, frozen=True, omit_defaults=True):
     """Whether the server is about to shut down."""
     rescue: Annotated[str, msgspec.Meta(max_length=limits.NAME_CHARACTERS)] = ""
     """Why the server has given up a trial of the folder, if it has; see `trials`."""
+    departures: tuple[Departure, ...] = ()
+    """The latest ones."""
 
 
 class _Item(Protocol):
@@ -151,7 +162,9 @@ class Entry(msgspec.Struct, gc=False):
             return "" if has_left else readers.SILENT
         if not has_keys:
             return readers.WAITING
-        return readers.REJECTED if ack.rejected else readers.CALLBACK_FAILED if ack.callback_error else readers.CURRENT
+        if ack.rejected or ack.callback_error:
+            return readers.REJECTED if ack.rejected else readers.CALLBACK_FAILED
+        return readers.SILENT if self.connection and self.connection.was_closed_by_client else readers.CURRENT
 
 
 class Found(NamedTuple):
@@ -165,7 +178,7 @@ class Found(NamedTuple):
 
     def describe(self, now: float) -> readers.Reader:
         ack, host, carrier = self.entry.ack, self.entry.host, self.entry.connection
-        failures = host.failures if host else ()
+        failures = host.list_failures(now) if host else ()
         # The first report after the grant of a turn can still say why the replica has waited for it.
         is_granted = ack.turn is not None and ack.turn.phase == "holding" and ack.turn.ready_s is not None
         # Whoever may list the readers of a folder need not have the right to know the names of their secrets.
@@ -227,7 +240,7 @@ class Table:
                 host.on_session(session)
             host.on_report(key, ack, None if old is None else old.ack, now, entry.silent_at)
             if ack.closed:
-                host.on_end(key, ack, entry.first_reported_at, now)
+                host.on_end(key, ack, entry.first_reported_at, now, has_waited=old is not None and old.ack.awaits_turn)
             if replicas is not None:
                 replicas.report(key, ack, now, expected_until)
             fault = _find_fault(ack)
@@ -302,6 +315,14 @@ class Table:
             if host.failures and not host.has_process and overlap(folder, prefix):
                 entry = Entry(host.last_ack, host.failures[-1].at, now, now, host=host)
                 yield Found(readers.FAILED, (account,), entry).describe(now)
+
+    def find_departures(self, prefix: str, now: float) -> Iterator[Departure]:
+        """Yield the latest end of each kind, for each host on which a program has no process."""
+        for (account, folder, name, role, program), host in self._hosts.items():
+            if not host.has_process and overlap(folder, prefix):
+                one = readers.Reader(prefix=folder, host=name, program=program, pid=0, state=readers.DOWN, role=role)
+                for kind, at in dict(sorted((end.kind, end.failure.at) for end in host.ends)).items():
+                    yield Departure(msgspec.structs.replace(one, account=account, age_s=now - at), kind)
 
     def find_worker_crashes(self, prefix: str) -> Iterator[tuple[str, program_hosts.Failure]]:
         """Yield the crashes that the main process of a role has survived, each with the name of its role."""
@@ -398,7 +419,8 @@ def _find_fault(ack: readers.Ack) -> tuple[object, ...]:
 
 def _end_process(key: Key, entry: Entry, now: float) -> None:
     if entry.host is not None:
-        entry.host.on_end(key, entry.ack, entry.first_reported_at, max(now, entry.reported_at))
+        ended_at = max(now, entry.reported_at)
+        entry.host.on_end(key, entry.ack, entry.first_reported_at, ended_at, has_waited=entry.ack.awaits_turn)
 
 
 def _ages(times: Iterable[float], now: float) -> tuple[float, ...]:

@@ -33,6 +33,8 @@ class Replica(NamedTuple):
     reported_at: float
     is_expected: bool = False
     """Whether it still counts after it has stopped reporting, because its next start is not overdue."""
+    keeps_s: float | None = None
+    """If it was stopped or has finished, for how long it keeps the next turn for a successor."""
 
 
 class Reporting:
@@ -108,15 +110,21 @@ def decide(
 
     # A report from before the request may be that of a replica which has been killed since.
     latest = next(reversed(others.get("serving").values()), None)
-    expected = [one for one in ended if one.is_expected]
+    expected = [one for one in ended if one.is_expected or _may_have_hung(one, own.wanted)]
     if (everybody or expected) and (latest is None or now - latest.reported_at > min(FRESH_S, own.asking_s)):
         return _wait("a report of readiness from", everybody, expected)
     return readers.TurnDecision(is_granted=True)
 
 
 def keeps_turn(ended: Replica, wanted: str, now: float) -> bool:
-    """A holder that has ended delays only the values that may have killed it."""
-    return ended.turn.phase == "holding" and ended.turn.wanted == wanted and now < ended.reported_at + readers.TURN_S
+    """A replica that has ended delays only the values that may have killed it."""
+    keeps_s = readers.TURN_S * (ended.turn.phase == "holding") if ended.keeps_s is None else ended.keeps_s
+    return ended.turn.wanted == wanted and now < ended.reported_at + keeps_s
+
+
+def _may_have_hung(ended: Replica, wanted: str) -> bool:
+    """Whether the replica was stopped before it had become ready with these values."""
+    return bool(ended.keeps_s) and ended.turn.is_starting and ended.turn.wanted == wanted
 
 
 def next_report_s(own: readers.Turn, replicas: int) -> float:

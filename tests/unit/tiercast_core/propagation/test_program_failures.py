@@ -5,7 +5,7 @@ import itertools
 import pytest
 
 from tiercast.api import readers
-from tiercast_core.propagation.keys import reader_table
+from tiercast_core.propagation.keys import program_hosts, reader_table
 
 FOLDER = "/kv/shop/"
 
@@ -106,6 +106,58 @@ def test_a_restart_of_all_workers_is_one_failure_and_recycling_them_is_none(proc
         processes.end(old)
         processes.report(new)
     assert processes.counts() == (1, 2)
+
+
+@pytest.mark.parametrize(("last", "counts"), [({"callback_error": "KeyError"}, [1, 2, 3]), (None, [0, 1, 2])])
+def test_each_round_of_workers_that_die_beside_their_parent_is_one_failure(processes, last, counts):
+    """The first round of ends by a signal could be a rolling restart."""
+    found = []
+    for name in ("parent", "a0", "b0"):
+        processes.report(name)
+    for number in range(3):
+        for name in (f"a{number}", f"b{number}"):
+            processes.report(name, closed=True, **last) if last else processes.end(name, "connection")
+        for name in "ab":
+            processes.report(f"{name}{number + 1}")
+        found.append(processes.counts()[0])
+    assert found == counts
+
+
+def test_crashed_workers_that_their_parent_does_not_replace_are_failures(processes):
+    for name in ("parent", "a", "b"):
+        processes.report(name)
+    for name in "ab":
+        processes.report(name, closed=True, callback_error="KeyError")
+    assert processes.counts() == (1, 0)
+    processes.now += program_hosts.SUCCESSOR_S
+    assert processes.counts() == (2, 0)
+
+
+def test_a_process_that_crashes_while_it_awaits_its_turn_has_not_failed(processes):
+    for name in "abc":
+        processes.report(name, revision=6, staged=7)
+        processes.report(name, closed=True, callback_error="ImportError")
+    processes.report("d")
+    assert processes.counts()[0] == 0
+
+
+def test_a_process_that_has_closed_its_connection_is_not_current_until_it_reports_again(processes):
+    processes.report("a")
+    processes.end("a", "connection")
+    assert [one.state for one in processes.listed()] == ["silent"]
+    processes.report("a")
+    assert [one.state for one in processes.listed()] == ["current"]
+
+
+@pytest.mark.parametrize(("pause_s", "cause"), [(5, program_hosts.COMPLETED), (60, program_hosts.RAN_AGAIN)])
+def test_the_next_run_of_a_job_differs_from_the_restart_of_a_service(processes, pause_s, cause):
+    processes.report("a")
+    processes.report("a", closed=True, end=readers.FINISHED)
+    processes.now += pause_s
+    (left,) = processes.table.find_departures(FOLDER, processes.now)
+    assert (left.end, left.program.age_s, left.program.account) == (readers.FINISHED, pause_s, "team")
+    processes.report("b")
+    assert (processes.listed()[0].failure_causes, [*processes.table.find_departures(FOLDER, 0)]) == ((cause,), [])
 
 
 def test_kv_exec_fails_only_when_it_says_so(processes):
