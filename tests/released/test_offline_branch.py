@@ -4,11 +4,13 @@ Every server has its own installation, but each version is compiled to bytecode 
 cover that step.
 """
 
+import contextlib
 import datetime as dt
 import fcntl
 import itertools
 import shutil
 import subprocess
+import sys
 import tempfile
 import time
 
@@ -24,6 +26,8 @@ pytestmark = pytest.mark.timeout(1800)
 
 ADDRESSES = {
     "c1": "127.0.71.1",
+    "c2": "127.0.71.2",
+    "c3": "127.0.71.3",
     "a1": "127.0.72.1",
     "a2": "127.0.72.2",
     "b1": "127.0.73.1",
@@ -54,6 +58,21 @@ roles:
   ic1: {type: ic}
   shop1: {type: process, params: {command: [sh, -c, "echo WORD >> lives; exec sleep 9999"]}}
   shop2: {type: process, params: {command: [sh, -c, "echo WORD >> lives; exec sleep 9999"]}}
+"""
+MEMBERS = """  central:
+    servers:
+      c1: {address: 127.0.71.1, roles: [coordinator, web]}
+      c2: {address: 127.0.71.2, roles: [coordinator, web]}
+      c3: {address: 127.0.71.3, roles: [coordinator, web]}
+roles:
+"""
+WRITER = """
+import itertools, time, tiercast
+client = tiercast.Client(retry=120)
+for number in itertools.count():
+    client.put(f"steady/{number}", "written")
+    print(number, flush=True)
+    time.sleep(0.2)
 """
 APPLICATIONS = """schema: tiercast/2
 sites:
@@ -222,6 +241,78 @@ def test_a_branch_with_a_release_that_is_too_old_keeps_its_programs_and_returns_
         assert {one["program"] for one in running.ask("servers")} == {program.VERSION}
         assert (lives(running, 1), lives(running, 2)) == (["old", "old"], ["old", "old"])
         running.converged()
+
+
+def upgrade_to(running, archive, **expected):
+    return running.do("upgrade", archive, "--yes", "--stage-time", "1s", "--timeout", "15m", within_s=960, **expected)
+
+
+def list_versions(running):
+    return {one["program"] for one in running.ask("servers")}
+
+
+@pytest.mark.extended
+def test_a_worker_that_is_too_old_stops_the_upgrade_until_a_refresh(archive, tmp_path_factory):
+    too_old, root = release_builds.released(release_builds.TOO_OLD), tmp_path_factory.mktemp("s")
+    with system.System(str(installation.command()), root) as running:
+        running.programs[""] = str(root / "opt-c1" / "bin" / "tiercast")
+        set_up(running, too_old, DOCUMENT.replace("WORD", "old"), ("a1", "a2"))
+        upgrade_to(running, release_builds.released(releases.PREVIOUS))
+        running.programs[""] = str(installation.command())
+
+        assert "`tiercast upgrade refresh`" in str(upgrade_to(running, archive, codes=(5,)))
+        running.do("upgrade", "rollback", "--yes", within_s=300)
+        running.converged()
+        assert list_versions(running) == {releases.PREVIOUS.version}
+        assert (lives(running, 1), lives(running, 2)) == (["old"], ["old"])
+
+        running.do("upgrade", "refresh", "--yes", within_s=300)
+        for server in ("a1", "a2"):
+            wait_for_old_workers(running, server, [])
+        upgrade_to(running, archive)
+        assert list_versions(running) == {program.VERSION}
+        assert (lives(running, 1), lives(running, 2)) == (["old", "old"], ["old", "old"])
+
+
+@contextlib.contextmanager
+def steady_writer(running):
+    """Write keys during the block. No write may fail, and every acknowledged one must be there afterwards."""
+    writer, log = running.spawn("writer", sys.executable, "-c", WRITER), running.root / "logs/writer.log"
+    try:
+        system.until(log.read_text, "the writer has begun")
+        yield
+        before = log.read_text()
+        system.until(lambda: log.read_text() != before, "the writer goes on")
+        assert writer.poll() is None, log.read_text()[-2000:]
+    finally:
+        writer.kill()
+        writer.wait()
+    acknowledged = {f"/kv/steady/{line}" for line in log.read_text().splitlines() if line.isdecimal()}
+    assert acknowledged <= {one["key"] for one in running.ask("kv", "get", "steady/", "--prefix")["items"]}
+    print(f"{len(acknowledged)} writes were acknowledged")
+
+
+@pytest.mark.extended
+def test_three_members_and_a_branch_upgrade_and_go_back_under_a_steady_writer(archive, tmp_path_factory):
+    earlier, root = release_builds.released(releases.PREVIOUS), tmp_path_factory.mktemp("s")
+    document = DOCUMENT.replace("WORD", "old").replace("\nroles:\n", f"\n{MEMBERS}")
+    with system.System(str(installation.command()), root) as running:
+        set_up(
+            running,
+            earlier,
+            document.replace("[coordinator, web]", "[]").replace("[]", "[coordinator, web]", 1),
+            ("c2", "c3", "a1", "a2"),
+        )
+        apply(running, document)
+        system.until(lambda: running.ask("migration")["state"] == "done", "the store has three members", 300)
+        running.converged()
+        with steady_writer(running):
+            upgrade_to(running, archive)
+            assert list_versions(running) == {program.VERSION}
+            running.do("check-downgrade")
+            running.do("upgrade", "rollback", "--yes", "--timeout", "15m", within_s=960)
+            assert list_versions(running) == {releases.PREVIOUS.version}
+        assert (lives(running, 1), lives(running, 2)) == (["old"], ["old"])
 
 
 def window(opens_in_h):

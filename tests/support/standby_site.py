@@ -118,7 +118,7 @@ class Site:
             self.enroll(name)
         self.run("apply", self.document(), "--yes", "--wait", "all")
         if len(self.places) > 1:
-            self.settle(site_votes=self.release is None)
+            self.settle()
         self.query(min(self.places.values()), self.database.prepare)
 
     def enroll(self, name: str) -> None:

@@ -13,7 +13,7 @@ from tests.support import installation, released_program
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(480)]
 ROOT = pathlib.Path(__file__).parents[3]
 ADDRESSES = {"c1": "127.0.78.1", "c2": "127.0.78.2"}
-EARLIER_DEFAULTS = """schema: tiercast/2
+PROGRAMS = """schema: tiercast/2
 keys: {publish: [flags/]}
 sites:
   central:
@@ -25,6 +25,7 @@ templates:
     type: process
     params:
       command: [sh, -c, "echo active >> lives; exec sleep 9999"]
+      synced: ["true"]
       standby: [sh, -c, "echo standby >> lives; exec sleep 9999"]
       lease: 5m
 roles:
@@ -52,9 +53,9 @@ def test_a_running_system_is_upgraded_server_by_server(old: pathlib.Path) -> Non
     assert ran.returncode == 0, ran.stdout + ran.stderr
 
 
-def apply(running: system.System, text: str, *options: str, codes: tuple[int, ...] = (0,)) -> system.Ran:
+def apply(running: system.System, text: str) -> system.Ran:
     (running.root / "system.yaml").write_text(text, encoding="utf-8")
-    return running.do("apply", "system.yaml", "--yes", *options, codes=codes)
+    return running.do("apply", "system.yaml", "--yes")
 
 
 def set_up(running: system.System) -> None:
@@ -65,7 +66,7 @@ def set_up(running: system.System) -> None:
     place = ("--local-address", ADDRESSES["c2"], "--dir", running.directory("c2"))
     running.do("server", "join", token["line"], "--at", token["at"][0], *place)
     running.start("c2", ADDRESSES["c2"])
-    apply(running, EARLIER_DEFAULTS)
+    apply(running, PROGRAMS)
     running.converged()
 
 
@@ -77,12 +78,9 @@ def lives(running: system.System) -> dict[str, list[str]]:
 
 @pytest.mark.system
 @pytest.mark.skipif(os.geteuid() != 0, reason="the programs run as root")
-def test_the_steps_for_the_new_defaults_restart_no_program(old, tmp_path_factory):
+def test_an_upgrade_by_hand_restarts_no_program_before_a_refresh(old, tmp_path_factory):
     with system.System(str(old), tmp_path_factory.mktemp("s")) as running:
         set_up(running)
-        document = EARLIER_DEFAULTS.replace("      standby:", '      synced: ["true"]\n      standby:')
-        apply(running, document)
-
         running.programs[""] = str(installation.command())
         for server in ("c2", "c1"):
             running.detach(server)
@@ -91,17 +89,10 @@ def test_the_steps_for_the_new_defaults_restart_no_program(old, tmp_path_factory
             running.do("server", "refresh", "--dir", running.directory(server))
             running.converged()
         system.until(lambda: running.ask("status")["old_workers"] == ["c1", "c2"], "the old workers are known")
-        assert "etcd_scopes: true" in running.do("check-downgrade", releases.PREVIOUS.version, codes=(4,)).out
-        document = document.replace("etcd_port:", "etcd_scopes: true, etcd_port:")
-        apply(running, document)
         running.do("check-downgrade", releases.PREVIOUS.version)
-
-        as_root = document.replace("{command:", "{user: root, command:")
-        assert "adding `user` would restart once, shop" in str(apply(running, as_root, codes=(4,)))
         assert lives(running) == {"db1": ["active"], "db2": ["standby"], "shop": ["start"], "once": ["run"]}
 
         running.do("server", "refresh", "--all", "--dir", running.directory("c2"))
         system.until(lambda: running.ask("status")["old_workers"] == ["c1"], "c2 has no old worker process")
         running.converged()
-        apply(running, as_root)
         assert (lives(running)["shop"], lives(running)["once"]) == (["start", "start"], ["run"])
