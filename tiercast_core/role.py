@@ -80,6 +80,8 @@ class Report(msgspec.Struct, frozen=True):
     health: Health
     code: str = ""
     detail: str = ""
+    old_settings: str = ""
+    """Why the role does not use its current settings, whatever its `code`: `postponed`, `rejected` or nothing."""
 
 
 class AppliedHot(msgspec.Struct, frozen=True):

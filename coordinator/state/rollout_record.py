@@ -226,6 +226,8 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
     """Whether two applications on different servers of a site must switch to a new address or port together."""
     skipped_until_start: tuple[names.ServerId, ...] = ()
     """Servers whose window an operator has told the rollout not to wait for. They are monitored once they restart."""
+    is_paused_for_clients: bool = False
+    """Whether a migration has paused itself, because clients still use an address that its next step closes."""
 
     @property
     def finishes_begun_sites(self) -> bool:
@@ -320,7 +322,7 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
 
 def with_state(record: Record, state: State, reason: str = "") -> Record:
     """Return a copy of the rollout record with a new state and reason."""
-    return msgspec.structs.replace(record, state=state, reason=reason, retried=False)
+    return msgspec.structs.replace(record, state=state, reason=reason, retried=False, is_paused_for_clients=False)
 
 
 def mark_aborted(record: Record, reason: str) -> Record:

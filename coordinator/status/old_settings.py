@@ -3,6 +3,7 @@
 Anybody who sees the status can read the result, so it names roles and folders, but no value and no program's reason.
 """
 
+import re
 import shlex
 from collections.abc import Iterable, Iterator
 
@@ -12,8 +13,10 @@ from tiercast.common import wording
 from tiercast_core import names, role
 from tiercast_core.document import upward_keys
 from tiercast_core.propagation import role_states
+from tiercast_core.propagation.protocol import messages
 
 LISTED = 5  # causes for one server or site
+_REJECTED_IN_0_13 = re.compile(r"^the program runs with earlier values|rejects revision \d+ of the settings in ")
 
 
 def explain(ctx: context.RequestContext, site: names.SiteName, servers: Iterable[names.ServerId]) -> tuple[str, ...]:
@@ -36,7 +39,15 @@ def _find_roles(ctx: context.RequestContext, servers: Iterable[names.ServerId]) 
     for server in servers:
         facts = observed.facts[server]
         for ack in facts.report.roles if facts.links and facts.report is not None else ():
-            if ack.detail.startswith(role_states.POSTPONES_SETTINGS):
+            cause = ack.old_settings or _read_message_of_0_13(ack)
+            if cause == role_states.POSTPONED:
                 yield f"{ack.role} {ack.detail.removeprefix('it ').partition('; ')[0]}"  # a warning may follow
-            elif ack.code == role.PROGRAM_PROBLEM and role_states.REJECTS_SETTINGS.search(ack.detail):
+            elif cause == role_states.REJECTED:
                 yield f"{ack.role} has rejected its current settings"
+
+
+def _read_message_of_0_13(ack: messages.RoleAck) -> str:
+    """Return `old_settings` for an ack that a process of 0.13.0 has sent or forwarded."""
+    if ack.detail.startswith("it postpones the settings in"):
+        return role_states.POSTPONED
+    return role_states.REJECTED if ack.code == role.PROGRAM_PROBLEM and _REJECTED_IN_0_13.search(ack.detail) else ""

@@ -335,8 +335,9 @@ class RoleMachine:
         is_healthy = self.phase is Phase.UP and self._report.health is role.Health.HEALTHY
         serves, detail = is_healthy and not as_wanted, detail[: limits.DETAIL_CHARACTERS]
         program = self._healthy_program()
+        old_settings = self._report.old_settings if code == self._report.code else ""
         return messages.RoleAck(
-            self.name, level, outcome, code, detail, health, artifacts, pins, serves, program=program
+            self.name, level, outcome, code, detail, health, artifacts, pins, serves, "", program, old_settings
         )
 
     def _healthy_program(self) -> messages.HealthyProgram | None:

@@ -41,6 +41,7 @@ from nodeagent.supervision import exits, machine, orphans, saved_settings, super
 from tiercast.common import limits, redaction, wording
 from tiercast_core import effects, role
 from tiercast_core.host import logs, ticks
+from tiercast_core.propagation import role_states
 from tiercast_core.settings import program_problems
 
 DRIFT_INTERVAL_S = 10.0
@@ -243,7 +244,8 @@ class ProcessRole:
             return role.Report(role.Health.HEALTHY, role.DRIFT, detail)
         if self._problem and report == readiness.HEALTHY:
             detail = wording.shorten(f"the program is running; it reports: {self._problem}", limits.DETAIL_CHARACTERS)
-            return role.Report(role.Health.HEALTHY, role.PROGRAM_PROBLEM, detail)
+            old_settings = role_states.REJECTED if program_problems.REJECTION_LINE.match(self._problem) else ""
+            return role.Report(role.Health.HEALTHY, role.PROGRAM_PROBLEM, detail, old_settings)
         ignored_stop = self._record.was_killed and self._program.params.stop.signal != "SIGKILL"
         if report == readiness.HEALTHY and ignored_stop:
             detail = "the previous run did not exit within stop.timeout and was killed"

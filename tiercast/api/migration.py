@@ -68,3 +68,5 @@ class MigrationView(msgspec.Struct, frozen=True):
     """What the user can do to let the migration continue."""
     failed: bool = False
     """Whether the migration was reverted automatically, because a server failed or nobody confirmed the change."""
+    is_paused_for_clients: bool = False
+    """Whether the migration has paused itself, because clients still use an address that its next step closes."""

@@ -9,10 +9,13 @@ from tiercast.common import durations, wording
 OFFLINE = frozenset({"pending", "unknown", "lost", "stranded", "maintenance"})
 """The states of servers that are not connected."""
 NOT_REPORTED = "the coordinator did not report the state of the migration in time"
-CLIENTS_REMAIN = "clients still use an address of the API that the next step closes"
-"""The beginning of the reason for a pause that no operator has asked for."""
 _DAY_S = 86_400.0
 _WEEK_DAYS = 6
+
+
+def is_paused_for_clients(flag: bool, reason: str) -> bool:
+    """Complete the field of this name. A coordinator of 0.13.0 states such a pause only in its reason."""
+    return flag or reason.startswith("clients still use an address of the API that the next step closes")
 
 
 def line(view: migration.MigrationView, wall_s: float) -> str:

@@ -71,7 +71,7 @@ class Waiter:
             self._console.message(CONTINUES)
             is_offline = view and view.waits_for and all(row.sync in migration_text.OFFLINE for row in view.waits_for)
             return WaitResult(view, exits.Exit.ABSENT if is_offline else exits.Exit.TIMED_OUT, self._poller.body)
-        if view.problem.startswith(migration_text.CLIENTS_REMAIN):
+        if migration_text.is_paused_for_clients(view.is_paused_for_clients, view.problem):
             return WaitResult(view, exits.Exit.TIMED_OUT, self._poller.body)
         if view.state in {"paused", "stopped"}:
             return WaitResult(view, exits.Exit.OK if view.state == "paused" else exits.Exit.FAILED, self._poller.body)

@@ -125,7 +125,7 @@ def _upload(console: session.Session, client: api_client.Client, path: pathlib.P
     except errors.TiercastError as error:
         if api_client.code_of(error) == errors.ConflictError.code:
             error.hint = "give the new build its own number, as in `make dist VERSION=0.4.1+2`"
-        elif "--unpack" in error.hint:
+        elif isinstance(error, archives.NotAnArchiveError):
             error.hint = f"copy the archive again, or {release.NOT_A_RELEASE}"
         raise
     return description.version, answer

@@ -55,6 +55,10 @@ class _UnreadableArchiveError(errors.UsageError):
     """The archive cannot be read, for a reason that the user can be told. The message continues the archive's name."""
 
 
+class NotAnArchiveError(errors.UsageError):
+    """A file cannot be unpacked at all, as opposed to an archive with a forbidden member."""
+
+
 def unpack(
     path: pathlib.Path, scratch: pathlib.Path, progress: sources.Progress = sources.no_progress
 ) -> sources.Source:
@@ -64,7 +68,7 @@ def unpack(
     """
     mode = path.stat().st_mode
     if not stat.S_ISREG(mode) and not stat.S_ISFIFO(mode):
-        raise errors.UsageError(f"{path} is not a file, so it cannot be unpacked", hint="leave out --unpack")
+        raise NotAnArchiveError(f"{path} is not a file, so it cannot be unpacked", hint="leave out --unpack")
     with path.open("rb") as file:
         return unpack_stream(file, str(path), scratch, progress)
 
@@ -85,13 +89,13 @@ def unpack_stream(
     try:
         _read_members(file, members)
     except _UnreadableArchiveError as error:
-        raise errors.UsageError(
+        raise NotAnArchiveError(
             f"{name} {error.message}", hint=f"{hint}; you can also unpack it and upload the folder"
         ) from error
     except (*_DAMAGE, OSError) as error:
         if isinstance(error, OSError) and error.errno is not None:
             raise
-        raise errors.UsageError(f"{name} is damaged, incomplete, or not a tar or zip archive", hint=hint) from error
+        raise NotAnArchiveError(f"{name} is damaged, incomplete, or not a tar or zip archive", hint=hint) from error
     folder = os.fsencode(scratch)
     return sources.Source(
         manifest.from_entries(members.entries.values()),

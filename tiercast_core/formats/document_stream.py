@@ -58,12 +58,14 @@ class Text:
         """Whether the text is a file of `kv apply`, whose scalars and keys count only as they are spelled."""
         self.expansion, self.earlier_expansion = Expansion(), (0, 0)
         """Each attempt to parse the text counts on from the values and characters of the file's earlier documents."""
+        self.is_schema = False
+        """Whether the text is a JSON Schema, to which advice about the configuration document does not apply."""
 
     def fresh_copy(self) -> Text:
         """Return a copy of this text with no errors or warnings recorded, for parsing it again."""
         copy = Text(self.file, self.text, lines_before=self.lines_before)
-        copy.is_settings = self.is_settings
         copy.expansion, copy.earlier_expansion = self.expansion, self.earlier_expansion
+        copy.is_settings, copy.is_schema = self.is_settings, self.is_schema
         return copy
 
     def copy_findings(self, other: Text) -> None:

@@ -128,6 +128,9 @@ def _yaml(text: document_stream.Text, *, needs_marks: bool = False) -> ParsedPar
     value, mark = parsed
     if isinstance(value, dict):
         return ParsedPart(text, value, lambda: mark)
+    if text.is_schema:
+        text.report_error((1, 1), "a schema must be an object, but it is a list or a single value", "")
+        return None
     what, hint = "sections", "start the document with the line `schema: tiercast/2`"
     if text.is_settings:
         what, hint = "names and values", "write each key as `name: value`"

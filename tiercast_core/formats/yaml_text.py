@@ -149,7 +149,7 @@ class _Composer:
                 break
             result = self._value(self._next(), 0, 0)
         if result is None:
-            hint = "create a first document with `tiercast example small`"
+            hint = "" if self._source.is_schema else "create a first document with `tiercast example small`"
             self._source.report_error((1, 1), "the document is empty", hint)
         return result
 
@@ -163,7 +163,7 @@ class _Composer:
             return self._alias_or_anchor(event, key_line, key_column)
         if event.anchor is not None:
             feature = "aliases" if kind is yaml.AliasEvent else "anchors"
-            self._report(event, f"YAML {feature} are not supported", _TEMPLATES)
+            self._report(event, f"YAML {feature} are not supported", "" if self._source.is_schema else _TEMPLATES)
             if kind is yaml.AliasEvent:
                 self._source.lost.stand_ins.append(tuple(self._path))
                 return None, positions.PositionNode(line, column, key_line, key_column)
@@ -300,7 +300,7 @@ class _Composer:
         self._path.pop()
         scalar = type(event) is yaml.ScalarEvent
         if scalar and not event.style and event.value == "<<":
-            self._report(event, "YAML merge keys are not supported", _TEMPLATES)
+            self._report(event, "YAML merge keys are not supported", "" if self._source.is_schema else _TEMPLATES)
         elif scalar and self._source.is_settings and not isinstance(value, str):
             self._path.append(event.value)
             return str(event.value)

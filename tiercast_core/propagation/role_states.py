@@ -5,7 +5,6 @@ cannot disagree about a role.
 """
 
 import enum
-import re
 
 from tiercast.common import limits
 from tiercast_core import names, role
@@ -13,10 +12,8 @@ from tiercast_core.document import long_stops
 from tiercast_core.propagation.protocol import messages
 from tiercast_core.support import conditions
 
-POSTPONES_SETTINGS = "it postpones the settings in"
-"""Begins the message of a role that postpones its settings, also if the role's code is that of a warning."""
-REJECTS_SETTINGS = re.compile(r"^the program runs with earlier values|rejects revision \d+ of the settings in ")
-"""Finds a rejection in the message of `program_problem`, as roles and `Local().settings` word it."""
+POSTPONED, REJECTED = "postponed", "rejected"
+"""The values of `old_settings` in a report and in an ack."""
 
 
 class State(enum.StrEnum):

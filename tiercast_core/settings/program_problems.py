@@ -9,11 +9,14 @@ import hashlib
 import itertools
 import os
 import pathlib
+import re
 
 from tiercast.common import limits
 from tiercast_core.host import safe_files
 
 STATE_VARIABLE = "TIERCAST_STATE"
+REJECTION_LINE = re.compile(r"(.*) rejects revision (\d{1,19}) of the settings in (/.*/)")
+"""The format in which the clients of every release record a rejection. It must not be reworded."""
 _FOLDER = "files/.problems"
 _COMPARED = 16
 _REJECTION = "files/.rejection"  # outside the folder, which the program must be able to create and write
@@ -42,7 +45,7 @@ def read(state: pathlib.Path) -> str:
     `kv render` also reports its cause.
     """
     if own := read_several(state, _COMPARED):
-        return min(own, key=lambda line: (" rejects revision " in line, line))
+        return min(own, key=lambda line: (bool(REJECTION_LINE.match(line)), line))
     with contextlib.suppress(OSError):
         return _first_line(safe_files.read(state / _REJECTION, state, limits.DETAIL_CHARACTERS))
     return ""

@@ -45,7 +45,7 @@ class Handover:
         other halt, the wait begins again.
         """
         self._started_at = self._in_use_at = math.inf
-        self._was_paused |= record.reason.startswith(migration_text.CLIENTS_REMAIN)
+        self._was_paused |= migration_text.is_paused_for_clients(record.is_paused_for_clients, record.reason)
 
     async def delay(self, ctx: context.RequestContext, step: steps.Step) -> steps.Step | steps.Wait:
         """Return the step if it may be taken now, and otherwise what it waits for."""
@@ -77,8 +77,8 @@ class Handover:
             if not self._may_pause:  # an automatic return must work without an operator
                 return step
             reason = (
-                f"{migration_text.CLIENTS_REMAIN}: {listed}; restart them with TIERCAST_SERVER={move.url}, or they "
-                "lose their connection"
+                f"clients still use an address of the API that the next step closes: {listed}; restart them with "
+                f"TIERCAST_SERVER={move.url}, or they lose their connection"
             )
             return steps.Wait((kinds.Precondition(text, closed=reason, pauses=True),))
         return steps.Wait((kinds.Precondition(text, closed=listed or "no client remains"),))

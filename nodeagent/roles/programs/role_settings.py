@@ -258,15 +258,20 @@ class RoleSettings:
         else:
             return self._add_postponement(report)
         return _report(
-            role.Health.HEALTHY, role.PROGRAM_PROBLEM, f"the program runs with earlier values, because {warning}"
+            role.Health.HEALTHY,
+            role.PROGRAM_PROBLEM,
+            f"the program runs with earlier values, because {warning}",
+            role_states.REJECTED,
         )
 
     def _add_postponement(self, report: role.Report) -> role.Report:
         """A warning keeps its code. The output of `restart_when` is left out, because it can quote a value."""
         if not (cause := self._postponed.partition(_CHECK_OUTPUT)[0]):
             return report
-        parts = f"{role_states.POSTPONES_SETTINGS} {self._feed.prefix}: {cause}", report.detail
-        return _report(report.health, report.code or role.SETTINGS_POSTPONED, "; ".join(filter(None, parts)))
+        parts = f"it postpones the settings in {self._feed.prefix}: {cause}", report.detail
+        return _report(
+            report.health, report.code or role.SETTINGS_POSTPONED, "; ".join(filter(None, parts)), role_states.POSTPONED
+        )
 
     def _describe_problem(self) -> str:
         if self._invalid and self._latest is not None and not self._is_withdrawn:
@@ -522,5 +527,5 @@ def _fit(text: str) -> str:
     return wording.shorten(wording.escape_line_breaks(redaction.mask_urls(text)), limits.DETAIL_CHARACTERS)
 
 
-def _report(health: role.Health, code: str, detail: str) -> role.Report:
-    return role.Report(health, code, _fit(detail))
+def _report(health: role.Health, code: str, detail: str, old_settings: str = "") -> role.Report:
+    return role.Report(health, code, _fit(detail), old_settings)

@@ -4,7 +4,6 @@ rejections that the program reports only to the agent.
 
 import contextlib
 import pathlib
-import re
 from typing import NamedTuple
 
 from nodeagent.supervision import exits
@@ -15,8 +14,6 @@ from tiercast_core.propagation.keys import program_hosts
 from tiercast_core.settings import program_problems
 
 PROBLEMS = 16  # of one role; a program has one for each model that rejects its folder
-_REJECTION = re.compile(r"(.*) rejects revision (\d{1,19}) of the settings in (/.*/)")
-"""The problem that `reports.RoleProblem` records."""
 
 
 class Rejection(NamedTuple):
@@ -38,7 +35,10 @@ class RoleFiles(NamedTuple):
         return [(wall - one.at, _describe_exit(one)) for one in failed]
 
     def find_rejections(self, role: expansion.PlacedRole) -> list[Rejection]:
-        matches = map(_REJECTION.fullmatch, program_problems.read_several(self.state / role.identity, PROBLEMS))
+        matches = map(
+            program_problems.REJECTION_LINE.fullmatch,
+            program_problems.read_several(self.state / role.identity, PROBLEMS),
+        )
         return [Rejection(one[1], int(one[2]), one[3]) for one in matches if one]
 
     def record_rejection(self, role: expansion.PlacedRole, ack: readers.Ack | None) -> None:

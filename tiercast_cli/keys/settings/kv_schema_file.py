@@ -15,13 +15,8 @@ from tiercast_core.document.reading import section_index
 def read(file: str) -> Mapping[str, Any]:
     """Read and check a schema in JSON or YAML, so that an error shows a line of the user's own file."""
     texts = {one.name: one.text for one in sources.files([file])}
-    try:
-        warnings = section_index.check_formats(tuple(texts.items()))
-        parts = [part for _, _, part in section_index.parts(tuple(texts.items()))]
-    except section_index.UnreadableError as error:
-        is_about_document = "tiercast" in error.hint or "templates" in error.hint
-        message = error.message.replace("the document must be a map of sections", "a schema must be an object")
-        raise errors.UsageError(message, hint="" if is_about_document else error.hint) from None
+    warnings = section_index.check_formats(tuple(texts.items()), is_schema=True)
+    parts = [part for _, _, part in section_index.parts(tuple(texts.items()))]
     for warning in warnings:
         session.current().message(f"warning: {settings_formats.describe_warning(warning)}")
     if len(parts) != 1:

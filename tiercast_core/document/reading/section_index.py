@@ -77,7 +77,9 @@ def lines(file: tuple[str, str]) -> list[str]:
     return _decode(*file).split("\n")
 
 
-def parts(files: Files, *, needs_marks: bool = False) -> Iterator[tuple[int, document_stream.Text, merge.ParsedPart]]:
+def parts(
+    files: Files, *, needs_marks: bool = False, is_schema: bool = False
+) -> Iterator[tuple[int, document_stream.Text, merge.ParsedPart]]:
     """Yield the number of the file, the text and the content of each YAML document. Raises `UsageError` if a file is
     unreadable.
     """
@@ -87,17 +89,18 @@ def parts(files: Files, *, needs_marks: bool = False) -> Iterator[tuple[int, doc
         for text in (
             () if document_stream.is_blank(whole) else document_stream.split_documents(name, whole, collector, lost)
         ):
+            text.is_schema = is_schema
             part = merge.read(text, needs_marks=needs_marks)
             _raise_first_error(collector)
             assert part is not None
             yield number, text, part
 
 
-def check_formats(files: Files) -> list[findings.Finding]:
+def check_formats(files: Files, *, is_schema: bool = False) -> list[findings.Finding]:
     """Return the warnings about the formats of a user's files. Raises `UsageError` if a file is unreadable, or is
     faulty JSON, which `parts` tolerates.
     """
-    reported = [part.format_finding for _, _, part in parts(files) if part.format_finding]
+    reported = [part.format_finding for _, _, part in parts(files, is_schema=is_schema) if part.format_finding]
     if failed := [one for one in reported if one.severity == "error"]:
         raise UnreadableError(failed[0])
     return reported

@@ -165,6 +165,7 @@ def _role_ack_fits_limits(role: messages.RoleAck) -> bool:
         and len(role.detail) <= limits.DETAIL_CHARACTERS
         and len(role.health) <= CODE_CHARACTERS
         and len(role.outage) <= CODE_CHARACTERS
+        and len(role.old_settings) <= CODE_CHARACTERS
         and role.artifacts == _truncate_artifacts(role.artifacts)
         and role.secrets == _truncate_pins(role.secrets)
     )
@@ -183,6 +184,7 @@ def _truncate_role(role: messages.RoleAck) -> messages.RoleAck:
         role.serves,
         role.outage[:CODE_CHARACTERS],
         role.program,
+        role.old_settings[:CODE_CHARACTERS],
     )
 
 

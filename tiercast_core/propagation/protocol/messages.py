@@ -168,6 +168,8 @@ class RoleAck(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Why the role has not served for several seconds, or an empty string."""
     program: HealthyProgram | None = None
     """Set for a healthy role of the type `process`, for the list of services."""
+    old_settings: str = ""
+    """See `role.Report.old_settings`. Release 0.13.0 omits the field."""
 
 
 class OldWorker(msgspec.Struct, frozen=True, array_like=True, gc=False):

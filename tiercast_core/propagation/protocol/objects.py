@@ -367,6 +367,8 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
     message: str
     issued: float
     """The wall-clock time of issue. It is only displayed and is never used for ordering."""
+    requester: str = ""
+    """For a step that takes a migration forward, the account that began the migration. Release 0.13.0 omits it."""
 
     @property
     def serial(self) -> names.Serial:

@@ -324,6 +324,8 @@ async def _apply_decision(
         case decide.Stop(reason) | decide.Pause(reason):
             state = State.STOPPED if isinstance(decision, decide.Stop) else State.PAUSED
             record = rollout_record.with_state(record, state, reason)
+            is_for_clients = isinstance(decision, decide.Pause) and decision.is_for_clients
+            record = msgspec.structs.replace(record, is_paused_for_clients=is_for_clients)
         case decide.Revert(reason, is_expired):
             txn.caller, txn.detail = context.Caller(AUTHOR, "", base.Verb.ROLLBACK, ""), reason
             record = msgspec.structs.replace(record, reverted_automatically=True)

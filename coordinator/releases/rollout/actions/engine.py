@@ -72,7 +72,8 @@ async def begin_migration_step(
     subject = record.message or "; ".join(step.notes[:2]) or rendering.text(step)
     message = f"step {number} of {max(number, migration.total)}{direction}: {subject} ({record.author})"
     record = strategy.with_steps(txn.ctx, record, document, step.plan.difference)
-    return await begin(txn, record, transaction.NewRevision(document, step.plan.difference, message))
+    requester = "" if migration.back else record.author
+    return await begin(txn, record, transaction.NewRevision(document, step.plan.difference, message, requester))
 
 
 def release(txn: transaction.Transaction, record: Record, early: objects.EarlyServers) -> Record:

@@ -66,6 +66,7 @@ class NewRevision(msgspec.Struct, frozen=True):
     document: document_source.Prepared
     difference: diff.Difference
     message: str
+    requester: str = ""
 
 
 class Transaction:
@@ -379,6 +380,7 @@ class Transaction:
             caller.name,
             revision.message or ("" if prepared is None else prepared.message),
             ctx.clock.wall(),
+            revision.requester or ("" if prepared is None else prepared.requester),
         )
         signed = mirror.SignedRecord(ctx.sign(objects.Kind.RECORD, record), record)
         self._update(records={**self.state.records, record.revision: record})

@@ -15,7 +15,8 @@ from tiercast.common import wording
 from tiercast_core.document.changes import transition
 from tiercast_core.propagation.protocol import objects
 
-_MIGRATION_STEP = re.compile(r"step \d+ of \d+: .* \(([^()]+)\)", re.DOTALL)  # see `engine.begin_migration_step`
+_MIGRATION_STEP = re.compile(r"step \d+ of \d+: .* \(([^()]+)\)", re.DOTALL)
+"""The message of a migration's step, which alone names the account in a revision of 0.13.0 or earlier."""
 
 
 def find(
@@ -40,7 +41,7 @@ def account_of(record: objects.Record) -> str:
     """Return the account that asked for a revision, or an empty string if none did."""
     if record.author == context.COORDINATOR:
         step = _MIGRATION_STEP.fullmatch(record.message)
-        author = step[1] if step else ""
+        author = record.requester or (step[1] if step else "")
     else:
         author = record.author
     is_procedure = " " in author and not author.startswith(sso.NAME_PREFIX)  # such as `store recover`

@@ -346,6 +346,7 @@ async def migration_view(ctx: context.RequestContext) -> migration.MigrationView
         problem=waiting.text if waiting.code in {"error", "freeze"} else halted_because,
         stranded=tuple(name for name in progress.stranded if name in ids and not _has_converged(ctx, ids[name])),
         outdated=stale,
+        is_paused_for_clients=record.is_paused_for_clients,
         index=long_poll.index(ctx),
         waiting_for=waiting.code,
         reason=record.reason if is_explained else waiting.text,

@@ -111,6 +111,8 @@ class Pause(msgspec.Struct, frozen=True):
     """The decision to halt the rollout until an operator resumes or aborts it."""
 
     reason: str
+    is_for_clients: bool = False
+    """Whether clients still use an address that the next step of a migration closes."""
 
 
 class Revert(msgspec.Struct, frozen=True):
@@ -309,7 +311,7 @@ def _decide_after_last_step(record: Record, observed: Observed) -> Decision:
         case steps.Step() as step:
             return observed.blocked or Migrate(step)
         case steps.Wait(gates) if halting := next((gate for gate in gates if gate.halts or gate.pauses), None):
-            return Stop(halting.closed) if halting.halts else Pause(halting.closed)
+            return Stop(halting.closed) if halting.halts else Pause(halting.closed, is_for_clients=True)
         case steps.Wait(gates):
             blocking = sorted({server for gate in gates if not gate.closed for server in gate.servers})
             cause = gates[0].closed or wording.listing(blocking)

@@ -132,6 +132,10 @@ def test_a_revision_belongs_to_the_account_that_requested_it(author, message, ac
     assert overwrites.account_of(objects.Record(1, 5, "", "", 0, author, message, 0.0)) == account
 
 
+def test_the_account_of_a_step_does_not_depend_on_its_message():
+    assert overwrites.account_of(objects.Record(1, 5, "", "", 0, "MIC", "reworded (eve)", 0.0, "bob")) == "bob"
+
+
 async def test_the_python_client_passes_the_confirmation(company, tmp_path):
     class Transport:
         async def submit(self, _path, request):

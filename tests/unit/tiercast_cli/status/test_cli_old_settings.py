@@ -15,11 +15,13 @@ BUSY = "it postpones the settings in /kv/till/: the program is busy"
 REJECTED = "has rejected its current settings"
 
 
-def report(chain, code, detail):
+def report(chain, code, detail, old_settings=""):
     """Let a ready role at b001 report this, and return the names of the role and its server."""
     ctx = chain.mic.ctx
     server, (name, *_) = next(iter(ctx.state.document.structure["b001"].items()))
-    listed = messages.RoleAck(name, messages.Level.READY, messages.Outcome.OK, code, detail, "healthy")
+    listed = messages.RoleAck(
+        name, messages.Level.READY, messages.Outcome.OK, code, detail, "healthy", old_settings=old_settings
+    )
     ack = ctx.convergence.facts[chain.ids[server]].ack
     chain.tree.say(chain.ids[server], msgspec.structs.replace(ack, epoch=names.Epoch(10, 1), roles=(listed,)))
     return name, server
@@ -49,6 +51,13 @@ async def test_a_site_with_old_settings_is_listed_among_many_converged_ones(code
         assert (f"b001: {name} {cause}" in status_summary.notes(view, every=False)) == bool(cause)
         chain.disconnect("b001")
         assert not any(site.old_settings for site in (await read_status(chain)).sites)
+
+
+@pytest.mark.parametrize(("old_settings", "cause"), [("rejected", REJECTED), ("postponed", "reworded")])
+async def test_old_settings_are_recognised_whatever_the_message_says(old_settings, cause):
+    async with simulated_chain.running(1) as chain:
+        name, _ = report(chain, role.PROGRAM_PROBLEM, "reworded", old_settings)
+        assert f"b001: {name} {cause}" in status_summary.notes(await read_status(chain), every=False)
 
 
 async def test_a_postponement_is_neither_a_problem_nor_a_deviation():
