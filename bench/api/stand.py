@@ -12,11 +12,11 @@ import aiohttp
 import anyio
 import msgspec
 
+from bench import memory_store
 from coordinator.api.http import server
 from coordinator.mic import service, startup
 from coordinator.request import context
 from coordinator.state import bootstrap, high_water_mark
-from coordinator.store.backends import memory
 from tiercast.api import base
 from tiercast.common import clock
 from tiercast_core import names
@@ -172,7 +172,7 @@ async def running_mic(active: model.Document) -> AsyncIterator[Stand]:
     first = bootstrap.create_signed_seed(issuer, bootstrap.FirstServer(FIRST, C1), active, token, CLOCK.wall())
     deps = context.Dependencies(CLUSTER, FIRST, C1, issuer, role_types.load, CLOCK, RANDOM)
     remembered = startup.LocalState(high_water_mark.HighWater(Disk()), first, None)
-    opened = await startup.open_mic(deps, memory.MemoryStore(CLOCK), remembered)
+    opened = await startup.open_mic(deps, memory_store.MemoryStore(CLOCK), remembered)
     opened.attach(_discard)
     async with anyio.create_task_group() as tasks:
         tasks.start_soon(opened.run)

@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import os
 import shutil
 import subprocess
 from collections.abc import Iterator
@@ -9,7 +10,6 @@ from collections.abc import Iterator
 from bench.demo import observe
 from tiercast import errors
 from tiercast.common import redaction
-from tiercast_core.support import syscalls
 
 
 def enter_private_network() -> None:
@@ -20,7 +20,7 @@ def enter_private_network() -> None:
     if not all(map(shutil.which, ("ip", "tc"))):
         raise errors.UsageError("cannot limit the uplink: `ip` or `tc` is not installed", hint=hint)
     try:
-        syscalls.enter_new_network_namespace()
+        os.unshare(os.CLONE_NEWNET)
     except OSError as problem:
         raise errors.UsageError(f"cannot create a private network: {redaction.reason(problem)}", hint=hint) from None
     _run("ip", "link set lo mtu 1500 up")

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Protocol
 import aiohttp
 import msgspec
 
+from bench import https_trust
 from bench.demo import addresses, cleanup, cluster, observe
 from bench.store import etcd
 from bench.store.ours import HOST
@@ -23,7 +24,6 @@ from coordinator.store import commands
 from tiercast import errors
 from tiercast.common import durations
 from tiercast.connection import contexts
-from tiercast_core.trust import tls
 
 if TYPE_CHECKING:
     from bench.kv import etcd_client
@@ -134,7 +134,7 @@ class Http:
     async def connect(cls, running: cluster.World) -> AsyncIterator[Http]:
         saved_contexts = contexts.read(running.context_file)
         context = saved_contexts.contexts[saved_contexts.current]
-        connector = aiohttp.TCPConnector(limit=0, ssl=tls.pinned_client_context(context.ca.encode()))
+        connector = aiohttp.TCPConnector(limit=0, ssl=https_trust.pinned_client_context(context.ca.encode()))
         headers = {"Authorization": f"Bearer {context.token}"}
         async with aiohttp.ClientSession(context.servers[0], connector=connector, headers=headers) as session:
             yield cls(running, session)

@@ -15,7 +15,6 @@ from bench.propagation import run as propagation_run
 from tiercast import errors
 from tiercast.common import limits, redaction
 from tiercast_cli.console.output import printing
-from tiercast_core.support import syscalls
 
 LINES = ("80ms,256kbit", "600ms,256kbit", "600ms,256kbit,1%")
 
@@ -87,6 +86,6 @@ def enter_private_network() -> None:
     if not os.access(emulator.TUN, os.R_OK | os.W_OK):
         raise errors.UsageError(f"cannot emulate slow links: {emulator.TUN} is not accessible", hint=hint)
     try:
-        syscalls.enter_new_network_namespace()
+        os.unshare(os.CLONE_NEWNET)
     except OSError as problem:
         raise errors.UsageError(f"cannot create a private network: {redaction.reason(problem)}", hint=hint) from None

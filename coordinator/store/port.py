@@ -1,5 +1,4 @@
-"""Declares the store's two interfaces: `Store` for reads and writes, and `StoreAdmin` for administration.
-`coordinator.runtime` chooses the backend that implements them.
+"""Declares the store's interface for reads and writes. `coordinator.runtime` chooses the backend that implements it.
 
 Invariants:
 
@@ -9,7 +8,6 @@ Invariants:
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
-from pathlib import Path
 from typing import Protocol, Self, runtime_checkable
 
 import msgspec
@@ -477,23 +475,3 @@ class CheckReport(msgspec.Struct, frozen=True):
     records: int
     bytes_read: int
     findings: tuple[str, ...] = ()
-
-
-class StoreAdmin(Protocol):
-    """Operations on the whole store."""
-
-    async def members(self) -> tuple[MemberStatus, ...]: ...
-
-    async def snapshot(self, target: Path) -> int:
-        """Write the store's content, with digests, to a new snapshot file. Return the snapshot's revision."""
-        ...
-
-    async def check(self) -> CheckReport:
-        """Check the store for damage by reading every record and digest on disk."""
-        ...
-
-    async def seal(self, members: tuple[str, ...]) -> int:
-        """Close (seal) this Raft group permanently, so that a new group of `members` can take over. Return the
-        revision of this group's final snapshot.
-        """
-        ...

@@ -15,8 +15,9 @@ from typing import Any, Final, NamedTuple
 
 import pytest
 
+from bench import memory_store as memory
 from coordinator.store import port
-from coordinator.store.backends import memory, raft
+from coordinator.store.backends import raft
 from tests.support import etcd_cluster, store_disk, store_group
 from tests.support import stock_store as support_stock_store
 from tiercast_core import names

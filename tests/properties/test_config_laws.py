@@ -9,7 +9,7 @@ import hypothesis
 import msgspec
 from hypothesis import strategies as st
 
-from tests.support import builders
+from tests.support import builders, plans
 from tiercast.api import findings
 from tiercast.common import limits
 from tiercast_core import names
@@ -125,7 +125,7 @@ def running_nodes(document: model.Document) -> set[tuple[str, str]]:
 def test_a_difference_applied_to_the_old_gives_the_new(old: model.Document, new: model.Document) -> None:
     made = diff.difference(old, new, builders.CATALOGUE)
     before, after = diff.running_roles(expansion.expand(old)), diff.running_roles(expansion.expand(new))
-    assert diff.apply_difference(made, before) == after
+    assert plans.apply_difference(made, before) == after
     assert made.unchanged + sum(change.placed is not None for change in made.roles) == len(after)
     nodes = running_nodes(old)
     for change in made.nodes:

@@ -4,6 +4,7 @@ import msgspec
 from hypothesis import given
 from hypothesis import strategies as st
 
+from tests.support import canaries
 from tiercast_core import names
 from tiercast_core.propagation.protocol import effective, objects
 
@@ -31,7 +32,7 @@ def early(target_: objects.Target, servers: list[names.ServerId], site: str = "n
 @given(REVISION, SERVERS, st.data())
 def test_a_share_is_exact(revision: int, servers: list[names.ServerId], data: st.DataObject) -> None:
     count = data.draw(st.integers(0, len(servers)))
-    below = effective.canary_hash_threshold(1, revision, servers, count)
+    below = canaries.canary_hash_threshold(1, revision, servers, count)
     assert len(early(target(revision, objects.EarlyServers(below=below)), servers)) == count
 
 

@@ -6,7 +6,7 @@ import hypothesis
 import pytest
 from hypothesis import strategies as st
 
-from tests.support import source_documents
+from tests.support import plans, source_documents
 from tiercast.common import limits
 from tiercast_core.document import expansion, model, reading, topology
 from tiercast_core.document.changes import diff, undone
@@ -95,7 +95,7 @@ def check_difference(old, new):
     before, after = (expansion.expand(model.decode(model.canonical(one))) for one in (old, new))
     difference = diff.difference(old, new, CATALOGUE)
     assert difference == diff.compare_expanded(before, after, CATALOGUE)
-    assert diff.apply_difference(difference, diff.running_roles(before)) == diff.running_roles(after)
+    assert plans.apply_difference(difference, diff.running_roles(before)) == diff.running_roles(after)
     nodes = [
         {
             (server, node.name)

@@ -24,11 +24,12 @@ from collections.abc import Callable
 from coordinator.mic import standby
 from nodeagent.servershell import events as shell_events
 from tests.simulation import documents, network, process, servers, world
+from tests.support import canaries
 from tiercast.common import limits
 from tiercast_core import names
 from tiercast_core.propagation import convergence
 from tiercast_core.propagation.child import object_verifier
-from tiercast_core.propagation.protocol import effective, events, messages, objects
+from tiercast_core.propagation.protocol import events, messages, objects
 
 ARROW = " -> "
 SETTLE_S = 60.0
@@ -118,7 +119,7 @@ class Story:
         below = 0
         for part in (place for place in places if place.endswith("%")):
             count = len(everyone) * int(part[:-1]) // 100
-            below = effective.canary_hash_threshold(1, target.content.prepared.revision, everyone, count)
+            below = canaries.canary_hash_threshold(1, target.content.prepared.revision, everyone, count)
         self.stage.change("stage", lambda: model.stage(objects.EarlyServers(sites, servers_, below)))
 
     def do_withdraw(self) -> None:

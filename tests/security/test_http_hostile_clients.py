@@ -12,6 +12,7 @@ import anyio
 import anyio.abc
 import pytest
 
+from bench import https_trust
 from coordinator.api.http import connections, server
 from tests.security import cluster
 from tests.support import conditions, fake_mic, timers
@@ -322,7 +323,7 @@ async def test_unfinished_handshakes_are_counted_and_evicted(monkeypatch: pytest
         for _ in range(3):
             flood.append(await anyio.connect_tcp(ADDRESS, served.port))
             await flood[-1].send(b"\x16\x03\x01")
-        context = tls.pinned_client_context(held.ca_pem)
+        context = https_trust.pinned_client_context(held.ca_pem)
         async with (
             aiohttp.ClientSession(f"https://{ADDRESS}:{served.port}") as session,
             session.get("/livez", ssl=context) as response,
@@ -389,7 +390,7 @@ async def test_a_handshake_that_does_not_come_is_not_waited_for(monkeypatch: pyt
                     await stream.send(reported)
                 assert await closed(stream)
         monkeypatch.undo()  # on a busy machine a good client needs more time than that
-        context = tls.pinned_client_context(held.ca_pem)
+        context = https_trust.pinned_client_context(held.ca_pem)
         async with (
             aiohttp.ClientSession(f"https://{ADDRESS}:{served.port}") as session,
             session.get("/livez", ssl=context) as response,

@@ -17,6 +17,7 @@ from collections.abc import Iterator
 import msgspec
 import pytest
 
+from bench import https_trust
 from coordinator.runtime.store import control_socket
 from nodeagent.main import control_client
 from tests.support import conditions, files_in_use
@@ -24,7 +25,7 @@ from tiercast.common import clock, settings
 from tiercast.connection import contexts
 from tiercast_cli.local.coordinator import bootstrap
 from tiercast_core.host import disk
-from tiercast_core.trust import authority, join_lines, tls
+from tiercast_core.trust import authority, join_lines
 
 ADDRESS = "127.0.89.1"
 DEADLINE_S = 60.0
@@ -134,7 +135,7 @@ until = functools.partial(conditions.until, ignoring=(Exception,))
 def request_status(server: Server, token: str) -> int:
     """Status of one request over HTTPS, the CA pinned."""
     connection = http.client.HTTPSConnection(
-        ADDRESS, 8443, context=tls.pinned_client_context(server.made.ca_pem), timeout=DEADLINE_S
+        ADDRESS, 8443, context=https_trust.pinned_client_context(server.made.ca_pem), timeout=DEADLINE_S
     )
     try:
         connection.request("GET", "/api/admin/v1/whoami", headers={"Authorization": f"Bearer {token}", "X-Bad": token})
@@ -219,7 +220,7 @@ def joining(server: Server, line: str, at: str, directory: pathlib.Path, *more: 
 def line_made(server: Server) -> str:
     headers = {"Authorization": f"Bearer {server.made.token.text}", "Content-Type": "application/json"}
     connection = http.client.HTTPSConnection(
-        ADDRESS, 8443, context=tls.pinned_client_context(server.made.ca_pem), timeout=DEADLINE_S
+        ADDRESS, 8443, context=https_trust.pinned_client_context(server.made.ca_pem), timeout=DEADLINE_S
     )
     try:
         connection.request("POST", "/api/admin/v1/tokens", body=b"{}", headers=headers)

@@ -13,13 +13,13 @@ import time
 
 import aiohttp
 
+from bench import https_trust
 from bench.demo import cleanup, cluster
 from bench.kv import load, systems
 from tests.soak import rounds
 from tiercast import aio
 from tiercast.connection import contexts
 from tiercast_core.host import descriptors
-from tiercast_core.trust import tls
 
 PUTS, WATCHES = 1_000_000, 10_000
 WRITERS, STAGES, OPENED_AT_ONCE = 16, 10, 200
@@ -109,7 +109,7 @@ async def _play(seed: int, puts: int, watches: int) -> rounds.Round:
         os.environ["TIERCAST_CONTEXT_FILE"] = str(world.context_file)
         known = contexts.read(world.context_file)
         context = known.contexts[known.current]
-        connector = aiohttp.TCPConnector(limit=0, ssl=tls.pinned_client_context(context.ca.encode()))
+        connector = aiohttp.TCPConnector(limit=0, ssl=https_trust.pinned_client_context(context.ca.encode()))
         headers = {"Authorization": f"Bearer {context.token}"}
         async with aiohttp.ClientSession(context.servers[0], connector=connector, headers=headers) as session:
             return await Run(world, aio.Client(), session).play(seed, puts, watches)

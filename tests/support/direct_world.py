@@ -14,6 +14,7 @@ import anyio.from_thread
 import msgspec
 
 import tiercast
+from bench import https_trust
 from coordinator.api.direct import server as direct_server
 from coordinator.api.direct import standby as direct_standby
 from coordinator.api.http import server as http_server
@@ -170,7 +171,7 @@ class System:
         """Open a connection that exchanges plain frames. With the token None, it sends no `Hello`."""
         plain = socket.create_connection((HOST, (standby or self).listener.port), WITHIN_S)
         plain.sendall(frames.PREFACE)
-        context = tls.pinned_client_context(self.ca.read_bytes())
+        context = https_trust.pinned_client_context(self.ca.read_bytes())
         peer = Peer(self.cleanups.enter_context(context.wrap_socket(plain, server_hostname=HOST)))
         if token is not None:
             peer.send(frames.Hello(token or self.world.token.text))

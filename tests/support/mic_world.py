@@ -11,12 +11,12 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
+from bench import memory_store
 from coordinator.mic import service, startup
 from coordinator.releases.rollout.actions import controller
 from coordinator.request import context
 from coordinator.state import bootstrap, high_water_mark, keys, membership
 from coordinator.store import commands, port
-from coordinator.store.backends import memory
 from tests.support import builders, conditions
 from tiercast.api import base
 from tiercast_core import names, role
@@ -85,7 +85,7 @@ class Disk:
         return sorted(name for name in self.files if name.startswith(prefix))
 
 
-class Store(memory.MemoryStore):
+class Store(memory_store.MemoryStore):
     """Runs a function of the test just before a commit, and can hide its result."""
 
     def __init__(self, clock: Clock) -> None:

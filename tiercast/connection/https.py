@@ -486,9 +486,7 @@ async def _certificate_error_hint(
 
 
 def _pinned_context(ca: str) -> ssl.SSLContext:
-    """Return a TLS context that trusts only the CA certificate `ca`. This function duplicates
-    `trust.tls.pinned_client_context`, so that the command line does not have to import the `cryptography` package.
-    """
+    """Return a TLS context that trusts only the CA certificate `ca`."""
     if not ca:
         raise errors.UsageError(
             "no CA certificate is configured for the system",

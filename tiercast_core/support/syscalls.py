@@ -16,7 +16,7 @@ _AT_EMPTY_PATH, _STATX_BTIME = 0x1000, 0x800
 _AT_FDCWD, _AT_RECURSIVE = -100, 0x8000
 _PR_SET_PDEATHSIG, _PR_SET_NO_NEW_PRIVS = 1, 38
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -3, -8
-_CLONE_NEWNET, _CLONE_NEWNS = 0x40000000, 0x20000
+_CLONE_NEWNS = 0x20000
 _MS_RDONLY, _MS_REMOUNT, _MS_BIND, _MS_PRIVATE, _MS_SLAVE = 0x1, 0x20, 0x1000, 0x40000, 0x80000
 _MS_REC, _OPEN_TREE_CLONE, _MOUNT_ATTR_RDONLY = 0x4000, 0x1, 0x1
 _OPEN_TREE, _MOVE_MOUNT, _MOUNT_SETATTR = 428, 429, 442  # on all processors but Alpha and MIPS
@@ -102,11 +102,6 @@ def syncfs(path: os.PathLike[str]) -> None:
 def signal_on_parent_exit(number: int) -> None:
     """Make the kernel send this process a signal when its parent exits."""
     _check_result(_LIBC.prctl(_PR_SET_PDEATHSIG, int(number), 0, 0, 0))
-
-
-def enter_new_network_namespace() -> None:
-    """Move this thread, and the processes that it starts from now on, to a new network namespace."""
-    _check_result(_LIBC.unshare(_CLONE_NEWNET))
 
 
 def forbid_new_privileges() -> None:

@@ -76,14 +76,6 @@ def renew_https(context: ssl.SSLContext, cert_pem: bytes, key_pem: bytes) -> Non
     use_certificate(context, cert_pem, key_pem)
 
 
-def pinned_client_context(ca_pem: bytes) -> ssl.SSLContext:
-    """Return the CLI's TLS 1.3 context, which trusts only this CA and checks the host name or address."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.load_verify_locations(cadata=ca_pem.decode("ascii"))
-    return context
-
-
 def peer_identity(peer: ssl.SSLObject, cluster: names.ClusterId, wall_s: float) -> peers.PeerIdentity:
     """Return the peer's identity after a completed handshake. Raises `IdentityError` if the peer has no
     certificate of this cluster.

@@ -16,6 +16,7 @@ import msgspec
 import pytest
 from cryptography import x509
 
+from bench import https_trust
 from coordinator.runtime.roles import mic, ws, ws_certificate
 from coordinator.servers import ws_certificate as servers_ws_certificate
 from tests.support import builders, core_roles, mic_world
@@ -24,7 +25,7 @@ from tiercast.api import base
 from tiercast_core import names, role
 from tiercast_core.document import core_params, model
 from tiercast_core.propagation import operations
-from tiercast_core.trust import certificates, tls
+from tiercast_core.trust import certificates
 
 pytestmark = pytest.mark.integration
 
@@ -96,7 +97,7 @@ async def get(c1: core_roles.SingleServer, token: str, path: str) -> int:
     async with (
         aiohttp.ClientSession() as session,
         session.get(
-            f"https://{core_roles.N1}:8443{path}", headers=headers, ssl=tls.pinned_client_context(ca)
+            f"https://{core_roles.N1}:8443{path}", headers=headers, ssl=https_trust.pinned_client_context(ca)
         ) as response,
     ):
         return response.status
@@ -231,7 +232,7 @@ def test_events_arrive_through_any_web_role(tmp_path: pathlib.Path) -> None:
             url = f"https://{core_roles.N1}:8443/api/admin/v1/cfg/events"
             async with (
                 aiohttp.ClientSession() as session,
-                session.get(url, headers=headers, ssl=tls.pinned_client_context(ca)) as response,
+                session.get(url, headers=headers, ssl=https_trust.pinned_client_context(ca)) as response,
             ):
                 with anyio.fail_after(mic_world.DEADLINE_S):
                     while await response.content.readline() != b"event: state\n":

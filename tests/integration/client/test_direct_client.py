@@ -19,6 +19,7 @@ import msgspec
 import pytest
 
 import tiercast
+from bench import https_trust
 from coordinator.api.direct import session as direct_session
 from coordinator.api.http import connections
 from coordinator.state import keys
@@ -29,7 +30,6 @@ from tiercast.api import frames, kv
 from tiercast.common import limits
 from tiercast.connection import failover
 from tiercast.connection.portable import runtimes
-from tiercast_core.trust import tls
 
 pytestmark = pytest.mark.integration
 WITHIN_S = direct_world.WITHIN_S
@@ -577,7 +577,7 @@ def test_an_event_loop_that_is_dropped_unclosed_is_freed_and_passes_on_its_conne
 def test_a_closed_https_connection_ends_even_if_the_client_does_not_confirm_the_end(system, monkeypatch):
     monkeypatch.setattr(connections, "SHUTDOWN_S", 0.05)
     plain = socket.create_connection((direct_world.HOST, int(system.url.rpartition(":")[2])), direct_world.WITHIN_S)
-    context = tls.pinned_client_context(system.ca.read_bytes())
+    context = https_trust.pinned_client_context(system.ca.read_bytes())
     with plain.dup() as raw, context.wrap_socket(plain, server_hostname=direct_world.HOST) as secured:
         secured.sendall(b"GET /livez HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n")
         assert b"".join(iter(lambda: secured.recv(4096), b"")).endswith(b"ok\n")

@@ -10,9 +10,9 @@ import grpc.aio
 import pytest
 from aetcd.rpc import rpc_pb2, rpc_pb2_grpc
 
+from bench import memory_store
 from coordinator.api.etcd import grpc_server
 from coordinator.auth import accounts
-from coordinator.store.backends import memory
 from tests.support import conditions, etcd_listener
 from tiercast.common import limits
 from tiercast_core.hop import handshake_queue
@@ -89,7 +89,7 @@ async def test_a_cancelled_watch_frees_its_place_for_another_call(tmp_path, monk
 
 async def test_a_request_reads_its_token_once(tmp_path, monkeypatch):
     """A get relies on that read for being linearizable, so the token must not be cached either."""
-    read, reads = memory.MemoryStore.get, []
+    read, reads = memory_store.MemoryStore.get, []
 
     async def counted(store, key):
         if key.startswith(accounts.TOKENS):
@@ -97,7 +97,7 @@ async def test_a_request_reads_its_token_once(tmp_path, monkeypatch):
         return await read(store, key)
 
     async with connected(tmp_path) as (channel, token):
-        monkeypatch.setattr(memory.MemoryStore, "get", counted)
+        monkeypatch.setattr(memory_store.MemoryStore, "get", counted)
         for _ in range(3):
             await rpc_pb2_grpc.KVStub(channel).Range(rpc_pb2.RangeRequest(key=b"a"), metadata=token)
     assert len(reads) == 3

@@ -387,7 +387,7 @@ async def test_values_over_the_bound_travel_in_pieces_and_leave_with_their_keys(
     assert [item.value for item in read.items] == [one.value for one in whole]
     batch = await asyncio.wait_for(watch.next(), 60)
     assert [event.item.value for event in batch.events] == [one.value for one in whole]
-    guarded = commands.Txn((commands.compare_version(b"/v/00", 7),), whole)
+    guarded = commands.Txn((commands.Compare(b"/v/00", commands.Target.VERSION, commands.Relation.EQUAL, 7),), whole)
     assert not (await store.commit(guarded)).succeeded
     await store.commit(commands.Txn(success=(commands.delete_prefix(b"/v/"),)))
     marks = [b"\x00\xff", b"\x00\xffR looks like a reference", b"\x00"]

@@ -14,6 +14,7 @@ import anyio.to_thread
 import msgspec
 import pytest
 
+from bench import https_trust
 from coordinator import role_types
 from coordinator.ic import ic
 from coordinator.runtime import server_state
@@ -41,7 +42,6 @@ from tiercast.common import limits, settings
 from tiercast_core import names, role
 from tiercast_core.document import core_params, model
 from tiercast_core.hop import link
-from tiercast_core.trust import tls
 
 pytestmark = pytest.mark.integration
 
@@ -109,7 +109,7 @@ def test_a_configuration_goes_from_mic_through_an_ic_to_a_leaf_and_its_ack_comes
         headers = {"Authorization": f"Bearer {token}"}
         async with aiohttp.ClientSession() as session:
             url = f"https://{C1}:8443/api/admin/v1/cfg/status"
-            async with session.get(url, headers=headers, ssl=tls.pinned_client_context(ca)) as response:
+            async with session.get(url, headers=headers, ssl=https_trust.pinned_client_context(ca)) as response:
                 assert response.status == 200
                 status = await response.json()
         assert [site["sync"] for site in status["sites"]] == ["converged", "converged"]

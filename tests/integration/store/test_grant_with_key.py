@@ -49,7 +49,11 @@ async def test_a_follower_and_a_false_condition_write_nothing(group):
     leader = await group.leader()
     for name, store in group.stores.items():
         await wait_until_settled(store)
-        guard = (commands.compare_version(b"/absent", 1),) if name == leader else ()
+        guard = (
+            (commands.Compare(b"/absent", commands.Target.VERSION, commands.Relation.EQUAL, 1),)
+            if name == leader
+            else ()
+        )
         assert await store.try_grant(60.0, guard, record) is None
     assert not (await group.stores[leader].scan(b"/record/")).items
     assert not group.stores[leader]._state.leases

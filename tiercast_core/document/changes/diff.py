@@ -174,19 +174,6 @@ def running_roles(expanded: expansion.Expanded) -> Running:
     return {name: placed for name, placed in expanded.roles.items() if placed.enabled and placed.server is not None}
 
 
-def apply_difference(difference: Difference, before: Running) -> Running:
-    """Apply the role changes in `difference` to the running roles `before`, and return the roles that run
-    afterwards.
-    """
-    after = dict(before)
-    for change in difference.roles:
-        if change.placed is None:
-            after.pop(change.role)
-        else:
-            after[change.role] = change.placed
-    return after
-
-
 def difference(old: model.Document, new: model.Document, catalogue: role.Catalogue) -> Difference:
     """Return the differences between the documents `old` and `new`. If a changed role has a type that is not in the
     catalogue, the role is assumed to need a restart.

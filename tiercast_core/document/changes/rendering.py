@@ -60,16 +60,6 @@ def _source_lines(finding: findings.Finding, source_line: str, caret: int) -> li
     return [f"  {number} | {source_line}", f"  {margin} | {' ' * (caret - 1)}^"]
 
 
-def render_plan(plan: transition.Plan, *, full: bool = False, room: int = UNBOUNDED) -> str:
-    """Format a plan as text: the changed roles, the offline servers, the warnings, the violated rules and a
-    summary.
-
-    The parts that require action from the user come last, so that they stay on the screen. `room` is the size limit
-    in bytes. If the text is too large, the other parts are shortened first.
-    """
-    return render_plan_with_omissions(plan, full=full, room=room).text
-
-
 def render_difference(difference: diff.Difference, *, full: bool = False, room: int = UNBOUNDED) -> str:
     """Format the differences between two documents as text. The last line gives the number of roles for each
     action.
@@ -88,8 +78,11 @@ class Rendered(msgspec.Struct, frozen=True):
 def render_plan_with_omissions(
     plan: transition.Plan, *, full: bool = False, room: int = UNBOUNDED, uninterrupted: Collection[str] = ()
 ) -> Rendered:
-    """Format a plan like `render_plan`. Return the text together with the number of lines and items that it omits. The
-    `uninterrupted` roles already run with their new settings.
+    """Format a plan, and count the lines and items that the text omits. The `uninterrupted` roles already run with
+    their new settings.
+
+    The parts that require action from the user come last, so that they stay on the screen. `room` is the size limit
+    in bytes. If the text is too large, the other parts are shortened first.
     """
     page = _SizeLimitedFormatter(room, full=full)
     refused = list(_refusals(plan, page))

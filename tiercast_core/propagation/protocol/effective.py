@@ -12,12 +12,11 @@ Every server runs the active revision, with these exceptions:
 Invariants:
 
 - Raising `EarlyServers.below` never moves a server back to the active revision.
-- `canary_hash_threshold` returns the threshold that selects exactly the requested number of servers.
 - If a target has neither `early` nor `unconfirmed`, this module selects the active revision for every server.
 """
 
 import hashlib
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 
 import msgspec
 
@@ -149,17 +148,3 @@ def position(generation: int, revision: int, server: names.ServerId) -> int:
     """
     digest = hashlib.sha256(f"{generation}.{revision}/{server}".encode()).digest()
     return int.from_bytes(digest[:4], "big")
-
-
-def canary_hash_threshold(generation: int, revision: int, servers: Collection[names.ServerId], count: int) -> int:
-    """Return the threshold (`EarlyServers.below`) that selects exactly `count` of `servers` for a staged rollout. The
-    selected servers run the prepared revision.
-
-    If two servers have the same hash position at the threshold, both are selected. With 10,000 servers, such a
-    collision happens about once in 400,000 calls.
-    """
-    if count <= 0:
-        return 0
-    if count >= len(servers):
-        return POSITIONS
-    return sorted(position(generation, revision, server) for server in servers)[count - 1] + 1

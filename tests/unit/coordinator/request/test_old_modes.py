@@ -3,9 +3,9 @@
 import msgspec
 import pytest
 
+from bench import memory_store
 from coordinator.state import keys, records
 from coordinator.store import commands
-from coordinator.store.backends import memory
 from tests.support import branches, builders, mic_world
 from tiercast.api import base
 from tiercast_core.document import model
@@ -41,7 +41,7 @@ async def lead_after(world, served, fields=None, stored=None, **values):
     writes = [commands.put(key, value) for key, value in {keys.TARGET: raw, **(stored or {})}.items()]
     await served.ctx.require_writable().release()
     # The world's store checks that a target names its record, which is not true of 0.1.0.
-    await memory.MemoryStore.commit(world.store, commands.Txn((), tuple(writes), ()))
+    await memory_store.MemoryStore.commit(world.store, commands.Txn((), tuple(writes), ()))
     return await lead(world)
 
 

@@ -5,7 +5,7 @@ import pathlib
 import pytest
 
 from nodeagent.supervision import active_state
-from tests.support import builders
+from tests.support import builders, plans
 from tests.support.redis_pair import REDIS, SECOND, document
 from tiercast_core import names
 from tiercast_core.document import active_references, expansion, model, public_addresses, replica_sets, standby
@@ -57,7 +57,7 @@ def test_a_new_endpoint_of_an_instance_affects_a_program_that_names_another_inst
     found = [change for one in difference.roles if one.role == "app1" for change in one.changes]
     assert found == [diff.Change(*one) for one in changes]
     assert [role for role, _ in replica_sets.changing_roles(old, new, "c1")] == ["app1"] * len(changes)
-    assert diff.apply_difference(difference, diff.running_roles(old)) == diff.running_roles(new)
+    assert plans.apply_difference(difference, diff.running_roles(old)) == diff.running_roles(new)
 
 
 def test_the_instances_refer_to_each_other_as_they_are_written() -> None:

@@ -8,10 +8,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.support import builders
+from tests.support import builders, plans
 from tiercast_core import names
 from tiercast_core.document import admin_access, document_pair, expansion, model
-from tiercast_core.document.changes import rendering, transition
+from tiercast_core.document.changes import transition
 
 Change = Callable[[Any], object]
 TODAY = dt.date(2026, 11, 22)
@@ -190,7 +190,7 @@ def test_an_admin_endpoint_of_an_older_live_document_does_not_count() -> None:
 
 
 def test_the_plan_tells_the_steps() -> None:
-    text = rendering.render_plan(plan(document(), document(port(9443))))
+    text = plans.render_plan(plan(document(), document(port(9443))))
     assert GOLDEN in text
 
 

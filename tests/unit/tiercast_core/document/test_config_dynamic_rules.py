@@ -5,7 +5,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from tests.support import builders, feature_rows
+from tests.support import builders, feature_rows, plans
 from tests.support.document_changes import (
     C1,
     C2,
@@ -28,7 +28,7 @@ from tests.support.document_changes import (
 )
 from tiercast_core import names
 from tiercast_core.document import initial_document, model, reading, validation
-from tiercast_core.document.changes import diff, rendering, transition
+from tiercast_core.document.changes import diff, transition
 from tiercast_core.document.compiler import running
 from tiercast_core.document.rules import change_rules, versions
 
@@ -326,7 +326,7 @@ def test_a_plan_is_rendered_with_refusals_absent_servers_reasons_and_a_summary()
         ),
         absent=frozenset({N2}),
     )
-    text = rendering.render_plan(made)
+    text = plans.render_plan(made)
     assert "refused D3: the address of n1 (lan) would change from 10.2.0.11 to 10.2.0.99" in text
     assert f"  2. {change_rules.IN_STEPS[0]}" in text
     assert (
@@ -340,7 +340,7 @@ def test_a_plan_is_rendered_with_refusals_absent_servers_reasons_and_a_summary()
 
 def test_a_large_plan_is_shortened_unless_all_is_requested() -> None:
     made = transition.plan([], builders.large(sites=2, servers=50, roles=1), builders.CATALOGUE)
-    short, full = rendering.render_plan(made), rendering.render_plan(made, full=True)
+    short, full = plans.render_plan(made), plans.render_plan(made, full=True)
     assert len(short.splitlines()) < 150
     assert "start   r-0: 100 roles on 2 sites" in short
     assert full.count("\nstart") == made.difference.count(diff.RoleAction.START)

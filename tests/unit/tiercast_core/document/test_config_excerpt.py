@@ -3,7 +3,7 @@
 import msgspec
 import pytest
 
-from tests.support import builders
+from tests.support import builders, plans
 from tiercast.common import limits
 from tiercast_core.document import model
 from tiercast_core.document.changes import diff, excerpt, rendering, transition
@@ -48,7 +48,7 @@ def test_rules_that_refuse_have_room_before_what_changes() -> None:
     plan = transition.Plan("refused", PLAN.difference, refusals)
     response = msgspec.json.decode(excerpt.encode_plan_json(plan, 1000))
     assert len(response["refusals"]) == len(refusals)
-    text = rendering.render_plan(plan, full=True, room=1000)
+    text = plans.render_plan(plan, full=True, room=1000)
     assert text.count("refused D4: ") == len(refusals)
     assert text.splitlines()[-1].startswith("refused: 0 to start")
 
@@ -56,7 +56,7 @@ def test_rules_that_refuse_have_room_before_what_changes() -> None:
 @pytest.mark.parametrize("room", [10, 3000, 1_000_000])
 def test_every_role_is_named_or_counted_in_the_text(room: int) -> None:
     for text in (
-        rendering.render_plan(PLAN, full=True, room=room),
+        plans.render_plan(PLAN, full=True, room=room),
         rendering.render_difference(PLAN.difference, full=True, room=room),
     ):
         named = sum(line.startswith(diff.RoleAction.RESTART.value) for line in text.splitlines())
@@ -66,6 +66,6 @@ def test_every_role_is_named_or_counted_in_the_text(room: int) -> None:
 
 def test_of_a_thousand_refusals_the_first_of_every_rule_are_shown() -> None:
     refusals = tuple(transition.Refusal(rule, "no", ()) for rule in ("D3", "D4") for _ in range(1000))
-    text = rendering.render_plan(transition.Plan("refused", diff.Difference(), refusals))
+    text = plans.render_plan(transition.Plan("refused", diff.Difference(), refusals))
     assert text.count("refused D3: no") == text.count("refused D4: no") == rendering.ROLES
     assert f"and {1000 - rendering.ROLES} more refused by D4" in text

@@ -4,6 +4,7 @@ import msgspec
 import pytest
 
 from bench import chain_document
+from tests.support import plans
 from tests.support.source_documents import CATALOGUE, check, check_text, compiled, shop
 from tiercast_core.document import expansion, old_addresses, taken_addresses, topology
 from tiercast_core.document.changes import rendering, transition
@@ -32,19 +33,19 @@ def test_stops_and_rare_changes_come_before_one_line_for_the_rest():
         "restart shop: 36 roles on 19 sites",
     ]
     assert page.left_out == 36
-    assert rendering.render_plan(result, full=True).count("restart b0") == 37
+    assert plans.render_plan(result, full=True).count("restart b0") == 37
 
 
 @pytest.mark.parametrize("value", ["7fb003c1b017", "for b003 and b017", "{site}@7fb003c1b017"])
 def test_a_value_that_happens_to_contain_the_name_of_a_site_does_not_single_the_site_out(value):
     old, new = (compiled(BRANCHES, shop(environment={"RELEASE": one})) for one in ("none", value))
-    text = rendering.render_plan(transition.plan([transition.DocumentInUse(None, old)], new, CATALOGUE))
+    text = plans.render_plan(transition.plan([transition.DocumentInUse(None, old)], new, CATALOGUE))
     assert [line.partition(": params")[0] for line in text.splitlines()[:-1]] == ["restart shop: 40 roles on 20 sites"]
 
 
 def test_a_change_of_a_file_is_shown_once_although_the_file_differs_by_site():
     old, new = (compiled(BRANCHES, shop(files={"a.conf": f"db {{address:pg}}\nsize {size}\n"})) for size in (1, 2))
-    text = rendering.render_plan(transition.plan([transition.DocumentInUse(None, old)], new, CATALOGUE))
+    text = plans.render_plan(transition.plan([transition.DocumentInUse(None, old)], new, CATALOGUE))
     assert text.count("+size 2") == 1
     assert "shop: 40 roles on 20 sites: params.files.a.conf +1 -1" in text
 

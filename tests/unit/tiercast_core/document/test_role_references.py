@@ -6,11 +6,11 @@ import pytest
 import yaml
 
 from nodeagent.basedrole import follower
-from tests.support import builders
+from tests.support import builders, plans
 from tiercast.api import findings
 from tiercast_core import names
 from tiercast_core.document import expansion, model, reading, references, topology, validation
-from tiercast_core.document.changes import diff, rendering, transition
+from tiercast_core.document.changes import diff, transition
 from tiercast_core.host import role_types
 
 VALUES = {"address:redis1": "10.2.0.11", "port:redis1": "6379"}
@@ -104,7 +104,7 @@ def test_the_plan_names_the_roles_that_a_changed_address_reaches() -> None:
     plan = transition.plan([live], document(address="10.2.0.99", port=6380), role_types.load())
     (reached,) = (change for change in plan.difference.roles if change.role == "app1")
     assert reached.action is diff.RoleAction.RESTART
-    text = rendering.render_plan(plan)
+    text = plans.render_plan(plan)
     assert (
         'restart app1 on n2 (north): {address:redis1} "10.2.0.11" -> "10.2.0.99", {port:redis1} "6379" -> "6380"'
         in text

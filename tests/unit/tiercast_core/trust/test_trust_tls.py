@@ -4,6 +4,7 @@ import time
 import pytest
 from cryptography import x509
 
+from bench import https_trust
 from tiercast import errors
 from tiercast_core import names
 from tiercast_core.trust import authority, certificates, peers, tls
@@ -109,9 +110,9 @@ def test_the_command_line_trusts_its_pinned_root_and_the_address_only() -> None:
     key = certificates.new_key()
     cert = authority.issue_https(ours, certificates.public_pem(key), ["127.0.1.1"], ["web.example"], now)
     server = tls.https_context(cert, key)
-    shake(server, tls.pinned_client_context(ours.ca_pem), "127.0.1.1")
-    shake(server, tls.pinned_client_context(ours.ca_pem), "web.example")
+    shake(server, https_trust.pinned_client_context(ours.ca_pem), "127.0.1.1")
+    shake(server, https_trust.pinned_client_context(ours.ca_pem), "web.example")
     with pytest.raises(ssl.SSLCertVerificationError):
-        shake(server, tls.pinned_client_context(ours.ca_pem), "127.0.1.2")
+        shake(server, https_trust.pinned_client_context(ours.ca_pem), "127.0.1.2")
     with pytest.raises(ssl.SSLCertVerificationError):
-        shake(server, tls.pinned_client_context(other.ca_pem), "127.0.1.1")
+        shake(server, https_trust.pinned_client_context(other.ca_pem), "127.0.1.1")

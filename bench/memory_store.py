@@ -1,4 +1,4 @@
-"""Implements an in-memory store for tests and simulation. The store uses the same state machine as the Raft
+"""Implements an in-memory store for benchmarks and tests. The store uses the same state machine as the Raft
 backend, but is not durable.
 
 Leases expire according to the store's clock. Expiry is checked whenever the store is used or `tick` is called.
