@@ -3,6 +3,7 @@ about keys that it may read.
 """
 
 import heapq
+import itertools
 from collections.abc import AsyncIterator, Sequence
 from typing import Final
 
@@ -144,8 +145,8 @@ async def _all_names(access: operations.Access) -> AsyncIterator[Sequence[bytes]
     await access.space.usage.wait_until_counted()
     names = access.space.usage.names()
     access.charge(len(names) // NAMES_PER_KEY_READ)
-    for start in range(0, len(names), NAMES_PER_TURN):
-        yield [key for key in names[start : start + NAMES_PER_TURN] if not key_names.is_type_marker(key)]
+    for batch in itertools.batched(names, NAMES_PER_TURN, strict=False):
+        yield [key for key in batch if not key_names.is_type_marker(key)]
         await anyio.lowlevel.checkpoint()
 
 

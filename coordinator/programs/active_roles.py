@@ -5,6 +5,7 @@ The module `failover.coordinating` makes the decisions. Only the current leader 
 only after the decision has been stored.
 """
 
+import itertools
 from collections.abc import Mapping, Sequence
 
 import anyio
@@ -285,8 +286,7 @@ class ActiveRoles:
     async def _store(self) -> None:
         ctx = self._ctx
         changed = [(name, vote) for name, vote in self._machine.votes.items() if vote != self._stored.get(name)]
-        for start in range(0, len(changed), SETS_PER_COMMIT):
-            batch = dict(changed[start : start + SETS_PER_COMMIT])
+        for batch in map(dict, itertools.batched(changed, SETS_PER_COMMIT, strict=False)):
             operations = tuple(operation for vote in batch.values() for operation in _vote_operations(vote))
             operations += tuple(
                 one for name, vote in batch.items() for one in _dissolve_operations(self._stored.get(name), vote)

@@ -1,5 +1,6 @@
 """Lists and cancels the runs that wait for offline servers, for `tiercast jobs --queued` and `--cancel`."""
 
+import itertools
 from collections.abc import Sequence
 
 import msgspec
@@ -35,8 +36,8 @@ def cancel(console: session.Session, rows: Sequence[api.JobRow], form: str) -> i
     """Cancel the queued runs of the jobs in `rows`, and print the result of each."""
     client, roles = console.client(), [row.role for row in rows]
     runs: list[api.RunView] = []
-    for start in range(0, len(roles), api.BATCH):
-        request = api.CancelRuns(roles=tuple(roles[start : start + api.BATCH]))
+    for batch in itertools.batched(roles, api.BATCH, strict=False):
+        request = api.CancelRuns(roles=batch)
         ask = console.build_post(CANCEL, request)
         runs += client.call(ask).as_(api.RunsView).runs
     if printing.print_structured(console, form, msgspec.json.encode(api.RunsView(tuple(runs)))):

@@ -5,6 +5,7 @@ reported as unknown.
 """
 
 import collections
+import itertools
 from collections.abc import Mapping, Sequence
 
 import click
@@ -170,10 +171,10 @@ class Runs:
     def _collect(self) -> bool:
         """Fetch the state of the job runs that are in progress, and return whether at least one run has finished."""
         roles = list(self._active)
-        for first in range(0, len(roles), jobs.BATCH):
-            wanted = {role: self.views[role].id for role in roles[first : first + jobs.BATCH]}
+        for number, batch in enumerate(itertools.batched(roles, jobs.BATCH, strict=False)):
+            wanted = {role: self.views[role].id for role in batch}
             try:
-                views = self._post(RESULTS, jobs.ReadRuns(runs=wanted, wait_s=0.0 if first else WAIT_S))
+                views = self._post(RESULTS, jobs.ReadRuns(runs=wanted, wait_s=0.0 if number else WAIT_S))
             except errors.TiercastError as error:
                 if api_client.code_of(error) not in errors.TEMPORARY:
                     raise

@@ -6,7 +6,6 @@ or an instance that the server's own revision does not define. If the active ins
 value from the document. The module is pure.
 """
 
-import types
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 import msgspec
@@ -25,7 +24,7 @@ class ActiveInstance(standby.Instance, frozen=True):
 
 Active = Mapping[str, standby.Instance]
 """The active instance of each standby set. Sets and roles are given by their identities."""
-NOT_KNOWN: Active = types.MappingProxyType({})
+NOT_KNOWN: Active = frozendict()
 
 
 def referenced_sets(expanded: expansion.Expanded, placed: expansion.PlacedRole) -> frozenset[str]:

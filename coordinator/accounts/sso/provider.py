@@ -54,7 +54,7 @@ class Provider:
 
     def login_page_url(self, pending: tickets.PendingLogin) -> str:
         """Return the address at which the user logs in."""
-        challenge = base64.urlsafe_b64encode(hashlib.sha256(pending.verifier.encode()).digest())
+        challenge = base64.urlsafe_b64encode(hashlib.sha256(pending.verifier.encode()).digest(), padded=False)
         query = {
             "response_type": "code",
             "client_id": self._settings.client_id,
@@ -62,7 +62,7 @@ class Provider:
             "scope": " ".join(dict.fromkeys(("openid", *self._settings.oidc_scopes))),
             "state": pending.state,
             "nonce": pending.nonce,
-            "code_challenge": challenge.rstrip(b"=").decode(),
+            "code_challenge": challenge.decode(),
             "code_challenge_method": "S256",
         }
         endpoint = self._metadata.authorization_endpoint

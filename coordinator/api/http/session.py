@@ -94,7 +94,7 @@ def _cookie_content(request: web.Request) -> str:
     if cipher is None:
         return value
     try:
-        encrypted = base64.urlsafe_b64decode(value + "==")
+        encrypted = base64.urlsafe_b64decode(value, padded=False)
         return cipher.decrypt(encrypted[:_NONCE_BYTES], encrypted[_NONCE_BYTES:], None).decode()
     except ValueError, exceptions.InvalidTag:
         return ""
@@ -135,7 +135,7 @@ class Sessions:
             return content
         nonce = bytes.fromhex(self._random.token(_NONCE_BYTES))
         encrypted = nonce + cipher.encrypt(nonce, content.encode(), None)
-        return base64.urlsafe_b64encode(encrypted).decode().rstrip("=")
+        return base64.urlsafe_b64encode(encrypted, padded=False).decode()
 
     async def create_login_link(self, request: web.Request, request_id: str) -> web.Response:
         """Create a one-time code with which a browser can log in with the caller's token. Raises `TiercastError`

@@ -16,7 +16,7 @@ from tiercast.common import key_names
 from tiercast_core import names
 
 NAMED: Final = 20  # entries of one loss
-_REPLACED: Final = object()
+_REPLACED: Final = sentinel("_REPLACED")
 """Stands for a name with `!reset` or `!override`."""
 
 _Path = tuple[str, ...]

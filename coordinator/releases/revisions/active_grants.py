@@ -5,8 +5,6 @@ Only source files hold grants, and a recovery can adopt a revision without them.
 then stay in force, except for those that a later document shows to have changed.
 """
 
-import types
-
 import anyio.to_thread
 
 from coordinator.auth import accounts, scopes
@@ -19,7 +17,7 @@ class _Cache:
     """The grants, and the version and the migration for which they were read."""
 
     key: object = None
-    found: grants.Grants = types.MappingProxyType({})
+    found: grants.Grants = frozendict()
 
 
 class _PreparedCache(_Cache):

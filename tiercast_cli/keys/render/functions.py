@@ -23,7 +23,7 @@ STEPS_PER_ITEM, CHARACTERS_PER_ITEM, PER_BYTE = 400, 1024, 4
 """What a key or an instance that has been read, and each byte of a value, adds to the limits of the sandbox."""
 _ACKS, _ETCD_KEYS = "/acks/", "/kv//"
 _ETCD_HINT = f"keys from etcd keep their leading slash, so add --key-prefix {_ETCD_KEYS}"
-_REQUIRED = object()
+_REQUIRED = sentinel("_REQUIRED")
 
 
 class Reader(Protocol):

@@ -7,7 +7,6 @@ a JSON value, and YAML's other spellings of `true`, `false` and `null`.
 import itertools
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from types import MappingProxyType
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -29,7 +28,7 @@ _SPRING_LISTS: Final = (
     "Spring cannot read these files' lists from separate variables; run a Spring program with `kv exec --env-json "
     "SPRING_APPLICATION_JSON`, or set spring.application.name, so that each entry gets a variable"
 )
-_NOTHING: Final[Mapping[str, Any]] = MappingProxyType({})
+_NOTHING: Final[Mapping[str, Any]] = frozendict()
 
 
 class Layers(NamedTuple):

@@ -3,7 +3,6 @@
 Invariant: a section's values are converted like those of a layer over the base, but a section replaces whole keys.
 """
 
-import types
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
@@ -23,8 +22,8 @@ class Section(NamedTuple):
     removed: tuple[str, ...]
     """The names with `!reset` or `!override`. Each removes its key and all keys below it, before `texts` are set."""
     position: positions.Position | None = None
-    key_positions: Mapping[str, positions.Position] = types.MappingProxyType({})
-    codes: Mapping[str, str] = types.MappingProxyType({})
+    key_positions: Mapping[str, positions.Position] = frozendict()
+    codes: Mapping[str, str] = frozendict()
     """The types of each key, as in `key_types`."""
 
 
@@ -96,7 +95,7 @@ def to_sections(
     folder: str,
     schemas: Iterable[kv.FolderSchema],
     base: Mapping[str, str],
-    stored: Mapping[str, Mapping[str, str]] = types.MappingProxyType({}),
+    stored: Mapping[str, Mapping[str, str]] = frozendict(),
 ) -> Sections:
     """Convert the result of `read` as `kv_file.to_keys` does. The folder's keys, `base`, select the alternative of a
     union, and `stored` has the values of each stored section. Raises `InvalidError` with

@@ -5,7 +5,6 @@ Invariant: valid YAML is read as YAML under any name, unless the name's own form
 
 import pathlib
 import re
-import types
 from collections.abc import Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
@@ -45,7 +44,7 @@ class File(NamedTuple):
         return self.documents[0]
 
 
-def read(file: str, text: str, earlier: Mapping[str, settings_keys.Node] = types.MappingProxyType({})) -> File:
+def read(file: str, text: str, earlier: Mapping[str, settings_keys.Node] = frozendict()) -> File:
     """Return the content of a file. A `.env` file can refer to the entries in `earlier`. Raises `TooLargeError`, or
     `InvalidError` with the position of each mistake.
     """

@@ -14,7 +14,7 @@ from jinja2 import filters
 
 from tiercast_core.document.compiler import failed_conversions, late_values, template_values, template_warnings
 
-_NOT_GIVEN: Any = object()
+_NOT_GIVEN: Any = sentinel("_NOT_GIVEN")
 _SHOWN = 40  # characters of a value in a message
 
 

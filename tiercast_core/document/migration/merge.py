@@ -14,7 +14,7 @@ import msgspec
 
 from tiercast_core.document import model
 
-_MISSING: Final = object()
+_MISSING: Final = sentinel("_MISSING")
 SETS: Final = frozenset({"structure"})
 """The document sections whose lists are merged as sets of names."""
 

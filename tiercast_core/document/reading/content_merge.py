@@ -18,7 +18,7 @@ from tiercast import errors
 from tiercast_core.document.reading import lost_comments, section_index
 from tiercast_core.formats import positions, yaml_output
 
-_MISSING: Final = object()
+_MISSING: Final = sentinel("_MISSING")
 _CONTAINERS: Final = frozenset(
     {"variables", "labels", "params", "environment", "rollout", "sites", "servers", "roles", "templates"}
 )

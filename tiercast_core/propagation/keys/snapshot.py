@@ -1,6 +1,7 @@
 """The published keys of one site at one store revision, as an immutable value."""
 
 import heapq
+import itertools
 from collections.abc import Iterable, Mapping
 
 import msgspec
@@ -91,7 +92,7 @@ def _sort_in_slices(keys: list[bytes]) -> Iterable[bytes]:
     """
     if len(keys) <= _SORT_RUN:
         return sorted(keys)
-    return heapq.merge(*[sorted(keys[start : start + _SORT_RUN]) for start in range(0, len(keys), _SORT_RUN)])
+    return heapq.merge(*map(sorted, itertools.batched(keys, _SORT_RUN, strict=False)))
 
 
 def _get(trees: Trees, key: bytes) -> hash_tree.Entry | None:

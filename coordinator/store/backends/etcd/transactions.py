@@ -20,6 +20,7 @@ Invariants:
   transactions.
 """
 
+import itertools
 from collections.abc import Sequence
 from typing import Final
 
@@ -129,7 +130,7 @@ def encode(
 
 
 def _group_compares(clauses: Sequence[messages.Message]) -> list[list[messages.Message]]:
-    return [list(clauses[position : position + GROUP]) for position in range(0, len(clauses), GROUP)]
+    return list(map(list, itertools.batched(clauses, GROUP, strict=False)))
 
 
 def _assert_groups(
