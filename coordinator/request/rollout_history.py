@@ -270,10 +270,10 @@ def previous_revision(ctx: context.RequestContext, revision: int) -> int:
 def _intermediate_revisions(ctx: context.RequestContext) -> range:
     """Return the intermediate revisions of the most recent migration, which an older release may not have marked."""
     latest, records = ctx.state.latest_rollout, ctx.state.records
-    summary = latest.summaries.migration
-    if summary is None or latest.migration is not None:
+    last_run = latest.recent.migration
+    if last_run is None or (migration := last_run.migration) is None or latest.migration is not None:
         return range(0)
-    goal, base = summary.before if summary.back else summary.goal, summary.base.revision
+    goal, base = migration.before if migration.back else migration.goal, last_run.base.revision
     last = max(
         (revision for revision, record in records.items() if revision > base and record.digest == goal),
         default=0,

@@ -4,7 +4,7 @@ of a migration in progress.
 
 import msgspec
 
-from coordinator.state import keys, migrations, records, rollout_record, rollout_summaries
+from coordinator.state import keys, migrations, recent_rollouts, records, rollout_record, rollout_summaries
 from coordinator.store import commands, port
 from tiercast_core.propagation.protocol import objects
 
@@ -19,6 +19,8 @@ class Stored(msgspec.Struct, frozen=True, array_like=True):
     """Identifies the summaries that were written with the record. If the stored summaries do not match, the
     record is rebuilt from them.
     """
+    recent: recent_rollouts.Recent | None = None
+    """What `record` does not supply. None if 0.13.0 or an earlier release has written last."""
 
 
 class Latest(msgspec.Struct, frozen=True):
@@ -30,6 +32,7 @@ class Latest(msgspec.Struct, frozen=True):
     summaries: rollout_summaries.LegacySummaries = rollout_summaries.LegacySummaries()
     owed: tuple[rollout_record.Record, ...] = ()
     """The releases that servers still owe after their rollout, oldest first; see `rollout.planning.owed_releases`."""
+    recent: recent_rollouts.Recent = recent_rollouts.Recent()
 
     @property
     def unfinished(self) -> tuple[rollout_record.Record, ...]:
@@ -57,7 +60,12 @@ class Latest(msgspec.Struct, frozen=True):
         """
         is_migrating = record.in_progress and record.migration is not None
         documents = (documents or self.documents) if is_migrating else None
-        return Latest(record, documents, rollout_summaries.update_from_record(self.summaries, record), self.owed)
+        return msgspec.structs.replace(self.with_recent(record), record=record, documents=documents)
+
+    def with_recent(self, record: rollout_record.Record) -> Latest:
+        """Return a copy that has the record as the most recent one of its kinds, but keeps its current record."""
+        summaries = rollout_summaries.update_from_record(self.summaries, record)
+        return msgspec.structs.replace(self, summaries=summaries, recent=self.recent.with_record(record))
 
 
 STORED = msgspec.msgpack.Decoder(Stored)
@@ -76,13 +84,15 @@ async def load(store: port.Reader, target: objects.Target) -> Latest:
     stored = await _read(store, keys.ROLLOUT, STORED)
     if stored is not None and stored.fingerprint == summaries.fingerprint:
         record: rollout_record.Record | None = stored.record
+        recent = stored.recent and stored.recent.with_record(stored.record)
     else:
-        record = rollout_summaries.rebuild_record(summaries, target.active.digest)
+        record, recent = rollout_summaries.rebuild_record(summaries, target.active.digest), None
+    recent = recent or rollout_summaries.rebuild_recent(summaries)
     owed = await _load_owed_releases(store, target)
     if record is None or not record.in_progress:
-        return Latest(record, None, summaries, owed)
+        return Latest(record, None, summaries, owed, recent)
     documents = None if record.migration is None else await migrations.load(store, record.migration)
-    return Latest(record, documents, summaries, owed).with_record(_reconcile_record(record, target))
+    return Latest(record, documents, summaries, owed, recent).with_record(_reconcile_record(record, target))
 
 
 async def _load_owed_releases(store: port.Reader, target: objects.Target) -> tuple[rollout_record.Record, ...]:
@@ -121,7 +131,7 @@ def writes(before: Latest, after: Latest) -> tuple[commands.Operation, ...]:
     if after.record is None or (after.record is before.record and after.summaries is before.summaries):
         return _owed_writes(before, after)
     values = {
-        keys.ROLLOUT: Stored(after.record, after.summaries.fingerprint),
+        keys.ROLLOUT: Stored(after.record, after.summaries.fingerprint, after.recent.without_record(after.record)),
         keys.STAGED: after.summaries.staged,
         keys.UNCONFIRMED: after.summaries.trial,
         keys.MIGRATION: after.summaries.migration,

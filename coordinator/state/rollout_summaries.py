@@ -1,15 +1,15 @@
 """Converts between the rollout record and its three summaries: of a staged rollout, a confirmation and a migration.
 
-The coordinator writes the summaries together with every rollout record, and `confirm` and the migration view read
-them. A summary that cannot describe a rollout shows it as paused. A store of 0.2.0 has only the summaries, so the
-rollout record is rebuilt from them.
+The coordinator writes the summaries together with every rollout record, because 0.13.0 needs them after a downgrade. A
+summary that cannot describe a rollout shows it as paused. They are read only to rebuild what an earlier release has not
+stored: the record for 0.2.0, and the recent rollouts up to 0.13.0.
 """
 
 import hashlib
 
 import msgspec
 
-from coordinator.state import records, rollout_record
+from coordinator.state import recent_rollouts, records, rollout_record
 from coordinator.state.rollout_record import OnFailure, Precondition, Record, State
 from tiercast_core import names
 from tiercast_core.document import replica_sets
@@ -110,9 +110,9 @@ def rebuild_record(summaries: LegacySummaries, active: names.Digest) -> Record |
     """Rebuild a rollout record from stored summaries. Choose the rollout in
     progress, or the most recent rollout if none is in progress. `active` is the digest of the active document.
     """
-    staged = from_staged(summaries)
-    unconfirmed = from_unconfirmed(summaries, active)
-    migration = from_migration(summaries)
+    staged = _from_staged(summaries)
+    unconfirmed = _from_unconfirmed(summaries, active)
+    migration = _from_migration(summaries)
     step = next((record for record in (staged, unconfirmed) if record is not None and record.in_progress), None)
     if migration is None or not migration.in_progress:
         finished = (record for record in (staged, unconfirmed, migration) if record is not None)
@@ -124,7 +124,12 @@ def rebuild_record(summaries: LegacySummaries, active: names.Digest) -> Record |
     )
 
 
-def from_staged(summaries: LegacySummaries) -> Record | None:
+def rebuild_recent(summaries: LegacySummaries) -> recent_rollouts.Recent:
+    confirmed = _from_unconfirmed(summaries, names.Digest(""))
+    return recent_rollouts.Recent(_from_staged(summaries), confirmed, _from_migration(summaries))
+
+
+def _from_staged(summaries: LegacySummaries) -> Record | None:
     """Rebuild the record of the most recent staged rollout from its summary. Return
     None if there has been no staged rollout.
     """
@@ -162,7 +167,7 @@ def from_staged(summaries: LegacySummaries) -> Record | None:
     )
 
 
-def from_unconfirmed(summaries: LegacySummaries, digest: names.Digest) -> Record | None:
+def _from_unconfirmed(summaries: LegacySummaries, digest: names.Digest) -> Record | None:
     """Return the most recent rollout that used `--confirm`, in the form of a rollout record. The stored summary
     lacks the digest of the document, so the caller passes it as `digest`.
     """
@@ -186,7 +191,7 @@ def from_unconfirmed(summaries: LegacySummaries, digest: names.Digest) -> Record
     )
 
 
-def from_migration(summaries: LegacySummaries) -> Record | None:
+def _from_migration(summaries: LegacySummaries) -> Record | None:
     """Rebuild the rollout record of the most recent migration from its summary.
     Return None if there has been no migration.
     """

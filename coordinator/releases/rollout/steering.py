@@ -19,7 +19,7 @@ from coordinator.releases.rollout.planning import (
 from coordinator.releases.rollout.reports import combined_responses, forecast, forecast_notes, release_views, views
 from coordinator.releases.rollout.rules import decide
 from coordinator.request import context, idempotency, tracks
-from coordinator.state import failover, rollout_record, rollout_summaries
+from coordinator.state import failover, rollout_record
 from coordinator.state.rollout_record import Record, State
 from tiercast import errors
 from tiercast.api import forecast as forecast_types
@@ -434,7 +434,7 @@ async def confirm(ctx: context.RequestContext, caller: context.Caller, request: 
     async with ctx.lock_for_change():
         record = ctx.state.latest_rollout.record
         if record is None or record.confirmation is None:
-            record = rollout_summaries.from_unconfirmed(ctx.state.latest_rollout.summaries, names.Digest(""))
+            record = ctx.state.latest_rollout.recent.confirmed
         if record is None or record.confirmation is None or not _covers_revision(record, request.revision):
             raise errors.NotFoundError("no revision needs a confirmation", hint=views.SHOW_HISTORY)
         if record.confirmation.state != "confirmed":

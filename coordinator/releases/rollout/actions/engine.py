@@ -485,7 +485,7 @@ async def revert(txn: transaction.Transaction, record: Record, reason: str, outc
     if txn.state.version == ctx.state.version:
         return_steps = await _revert_steps(ctx, record.migration)
         issued = len(return_steps)
-    txn.update_legacy_summaries(record)  # the stages or the confirmation of this step have ended
+    txn.note_recent(record)  # the stages or the confirmation of this step have ended
     return _reversed_migration_record(txn, record, return_steps, issued)
 
 
@@ -568,7 +568,7 @@ async def _revert_in_steps(
         raise undo_plans.migration_error(ctx, refusals)
     txn.add_event(record, State.ABORTED, reason)
     record = rollout_record.mark_aborted(record, reason)
-    txn.update_legacy_summaries(record)
+    txn.note_recent(record)
     migration = rollout_record.Migration(ctx.state.content.digest, document.digest)
     record = _reversed_migration_record(
         txn,

@@ -40,7 +40,6 @@ from coordinator.state import (
     migrations,
     records,
     rollout_record,
-    rollout_summaries,
     state,
 )
 from coordinator.store import commands
@@ -487,15 +486,9 @@ class Transaction:
             self.set_owed(owed_releases.append_release(latest.owed, owed))
         self._hold_halted_release_servers()
 
-    def update_legacy_summaries(self, record: rollout_record.Record) -> None:
-        """Update the rollout summaries, without storing the rollout
-        record itself.
-        """
-        latest = self.state.latest_rollout
-        latest = msgspec.structs.replace(
-            latest, summaries=rollout_summaries.update_from_record(latest.summaries, record)
-        )
-        self._update(latest_rollout=latest)
+    def note_recent(self, record: rollout_record.Record) -> None:
+        """Keep a record as the most recent one of its kinds, without making it the current record."""
+        self._update(latest_rollout=self.state.latest_rollout.with_recent(record))
 
     def add_event(self, record: rollout_record.Record, status: str, reason: str, changed: str = "") -> None:
         """Add an event to the event log. `changed` summarises the change when a rollout begins."""

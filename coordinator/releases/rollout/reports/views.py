@@ -10,7 +10,7 @@ from coordinator.releases.rollout.reports import release_views
 from coordinator.releases.rollout.rules import cohorts
 from coordinator.request import context, health, long_poll, rollout_history, tracks
 from coordinator.restarts import pending
-from coordinator.state import membership, records, rollout_progress, rollout_record, rollout_summaries
+from coordinator.state import membership, records, rollout_progress, rollout_record
 from coordinator.state.rollout_record import Record, State
 from tiercast import errors
 from tiercast.api import base, migration, prepare, stages
@@ -33,9 +33,7 @@ def select_rollout(ctx: context.RequestContext, *, any_kind: bool) -> Record:
     """
     state, record = ctx.state, ctx.state.latest_rollout.record
     if not any_kind:
-        staged = (
-            record if record and record.is_staged else rollout_summaries.from_staged(state.latest_rollout.summaries)
-        )
+        staged = record if record and record.is_staged else state.latest_rollout.recent.staged
         if staged is None:
             raise errors.NotFoundError(
                 "there has been no staged rollout",
@@ -309,7 +307,7 @@ async def migration_view(ctx: context.RequestContext) -> migration.MigrationView
     """Describe the most recent migration. Raises `NotFoundError` if there has been no migration."""
     record, documents = ctx.state.latest_rollout.record, ctx.state.latest_rollout.documents
     if record is None or record.migration is None:
-        record = rollout_summaries.from_migration(ctx.state.latest_rollout.summaries)
+        record = ctx.state.latest_rollout.recent.migration
     if record is None or record.migration is None:
         raise errors.NotFoundError(
             "there has been no migration",

@@ -1,11 +1,13 @@
 """An operation in progress when a 0.1.0 coordinator became the leader ends with what that coordinator issues."""
 
+import msgspec
 import pytest
 
-from coordinator.state import rollout_store
+from coordinator.state import keys, records, rollout_store
 from coordinator.state import state as mic_state
+from coordinator.store import commands
 from tests.support import mic_world, released_leader, shops
-from tiercast.api import base
+from tiercast.api import base, stages
 from tiercast.api import prepare as api_prepare
 
 pytestmark = pytest.mark.anyio
@@ -83,3 +85,22 @@ async def test_a_rollout_in_stages_ends(act: str, state: str, reason: str) -> No
         assert again.latest_rollout.record == held
         code, answer = await world.apply(at, shops.document(83))
         assert code == ("conflict" if act == "nothing" else ""), answer
+
+
+@pytest.mark.parametrize("is_of_previous_release", [False, True])
+async def test_a_confirmation_is_remembered_after_a_later_rollout_and_a_failover(is_of_previous_release: bool) -> None:
+    world = mic_world.World()
+    async with world.running() as (at, tree):
+        shop = shops.Shops(world, at, tree)
+        await shop.open()
+        await shop.apply(81, confirm_s=60.0, stage_s=30.0)
+        confirmed = await world.ask(at, Verb.CONFIRM, stages.Confirm())
+        await shop.apply(82, "1", "rest")
+    stored = rollout_store.STORED.decode((await world.store.get(keys.ROLLOUT)).value)
+    assert (stored.recent.staged, stored.recent.confirmed.confirmation.state) == (None, "confirmed")
+    if is_of_previous_release:
+        value = records.encode(msgspec.structs.replace(stored, recent=None))
+        await world.store.commit(commands.Txn((), (commands.put(keys.ROLLOUT, value),), ()))
+    async with world.running() as (at, tree):
+        assert await world.ask(at, Verb.CONFIRM, stages.Confirm()) == confirmed
+        assert (at.ctx.state.latest_rollout.recent.confirmed == stored.recent.confirmed) != is_of_previous_release

@@ -353,3 +353,10 @@ async def test_a_token_for_a_subfolder_learns_only_its_rules_and_still_applies_a
     world.user = token
     done = await world.kv_apply("tls: yes", "--wait", prefix="shop/pub/")
     assert (done.exit, done.out.splitlines()[-1]) == (5, "rejected by 1 program")
+
+
+@pytest.mark.parametrize(("text", "cause"), [("[1]", "a schema must be an object"), ("a: &b {}", "anchors")])
+async def test_a_schema_file_gets_no_advice_about_the_document(world, tmp_path, text, cause):
+    (file := tmp_path / "unusable.yaml").write_text(text)
+    done = await world.tiercast("kv", "apply", "-", "shop/", "--schema", str(file), stdin=b"a: 1")
+    assert (done.exit, cause in done.stderr, "hint:" in done.stderr) == (64, True, False)

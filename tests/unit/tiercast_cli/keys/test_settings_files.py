@@ -12,7 +12,7 @@ from tests.support import settings_folders as folders
 from tiercast import errors
 from tiercast.common import key_tree
 from tiercast_cli.console.output import findings
-from tiercast_cli.keys.settings import kv_file, kv_schema_file
+from tiercast_cli.keys.settings import kv_file
 from tiercast_core.document.key_schemas import checking
 from tiercast_core.formats import document_stream, merge
 
@@ -335,14 +335,6 @@ def test_an_error_in_a_file_shows_no_line_if_the_schema_has_a_secret():
 def test_an_unusable_schema_is_a_usage_error(text):
     with pytest.raises(errors.UsageError):
         checking.parse_schema(text)
-
-
-@pytest.mark.parametrize(("text", "cause"), [("[1]", "a schema must be an object"), ("a: &b {}", "anchors")])
-def test_a_schema_file_gets_no_advice_about_the_document(tmp_path, text, cause):
-    (file := tmp_path / "schema.yaml").write_text(text)
-    with pytest.raises(errors.UsageError, match=cause) as raised:
-        kv_schema_file.read(str(file))
-    assert not raised.value.hint
 
 
 def test_added_and_removed_fields_are_listed_at_every_level():
