@@ -155,6 +155,17 @@ def test_each_run_of_a_cron_job_gets_the_change_at_once():
     assert not service.rejection
 
 
+@pytest.mark.parametrize(("begins_s", "failures"), [(5, 0), (35, 1)], ids=["during the trial", "after it"])
+@pytest.mark.parametrize("lifetime_s", [2, 20])
+def test_a_broken_image_fails_at_most_once_with_the_change(begins_s, failures, lifetime_s):
+    service = Service(restart_s=1).run(begins_s)
+    service.starts["broken"], service.exception = service.now, "ImportError"
+    for _ in range(60 // lifetime_s):
+        service.end(broken := service.run(lifetime_s + 1).processes[-1])
+    host = service.table.get(("shop", "/kv/a/", str(broken.pid))).host
+    assert (len(host.list_failures(service.now)), service.rejection) == (failures, "")
+
+
 def test_a_successor_that_fails_with_the_previous_values_rejects_nothing():
     service = Service().run(5)
     service.end(service.first, readers.STOPPED)

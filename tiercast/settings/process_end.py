@@ -36,9 +36,10 @@ class _Watch:
             self.outcome = _classify(error)
 
     def on_return(self, _code: object, _offset: int, result: object) -> None:
-        """The outermost code of a `multiprocessing` worker returns the exit code."""
-        if not (result and self.outcome.error):
-            self.outcome = _classify(SystemExit(result))
+        """Only the outermost code of a `multiprocessing` worker returns an exit code."""
+        code = result if isinstance(result, int) else 0
+        if not (code and self.outcome.error):
+            self.outcome = _classify(SystemExit(code))
 
 
 _watch = _Watch()

@@ -312,6 +312,17 @@ def test_the_successor_of_a_process_shows_how_that_process_has_ended(
     assert [cause in one for one in found["failure_causes"]] == [True]
 
 
+def test_a_module_that_runs_to_its_end_has_finished(tmp_path):
+    program = """
+        import atexit
+        from tiercast.settings import process_end
+        process_end.watch()
+        atexit.register(lambda: print(*process_end.find_outcome(is_exiting=True)))
+    """
+    (tmp_path / "job.py").write_text(textwrap.dedent(program))
+    assert subprocess.check_output([sys.executable, "-m", "job"], cwd=tmp_path, text=True).split() == ["finished"]
+
+
 @pytest.mark.parametrize("method", ["fork", "forkserver", "spawn"])
 def test_a_worker_that_fails_beside_its_parent_is_a_failure(system, client, folder, environment, tmp_path, method):
     ending = "sys.exit(3)" if method == "spawn" else "1 / 0"

@@ -8,6 +8,8 @@ Invariants:
   values, because gunicorn ends all its workers if one of them fails to start.
 - Without such a successor, a crash rejects the change, and an orderly end passes the turn to any other process. So does
   an end without a last report, if the process had confirmed the values and two other processes are left.
+- After a failed start on its host, a follower first outlasts that start with the previous values, so that a broken
+  image is not blamed on the change.
 - A second end rejects the change. Each orderly end of a process without the change excuses one with the change.
 """
 
@@ -69,6 +71,7 @@ class Queue:
     def __init__(self, terms: Terms) -> None:
         self._terms, self._is_proven = terms, False
         self._firsts: dict[reader_table.Key, _First] = {}
+        self._warm_up_s = min(WARM_UP_S, terms.stage_s)
         self._askers: set[reader_table.Key] = set()
 
     def decide(
@@ -80,7 +83,7 @@ class Queue:
         own = table.get(key)
         assert own is not None
         if self._is_proven:
-            return _GRANTED
+            return self._follow(own, now)
         self._askers.add(key)
         if (first := self._firsts.get(key)) is not None:
             first.has_turn = now >= first.granted_at
@@ -91,10 +94,18 @@ class Queue:
         accepted_at = min((one.accepted_at for one in self._firsts.values() if one not in failed), default=math.inf)
         self._is_proven = last not in failed and last.alive_at >= accepted_at + self._terms.stage_s
         if self._is_proven:
-            return _GRANTED
+            return self._follow(own, now)
         if last.ended_at == math.inf:
             return _wait(f"{self._terms.stage_s:g}s with these values on {last.name}")
         return self._replace_first(table, key, failed, now) if last in failed else self._grant(key, own, now)
+
+    def _follow(self, own: reader_table.Entry, now: float) -> readers.TurnDecision:
+        failed = own.host.failed_start if own.host else None
+        if failed is None or own.first_reported_at < failed.failure.at:
+            return _GRANTED
+        return (
+            _GRANTED if now >= own.first_reported_at + failed.run_s + self._warm_up_s else _wait("the end of its start")
+        )
 
     def _replace_first(
         self, table: reader_table.Table, key: reader_table.Key, failed: list[_First], now: float
@@ -108,7 +119,7 @@ class Queue:
         if is_first_end and own.first_reported_at > last.alive_at:
             self._grant(key, own, now)
             successor = self._firsts[key]
-            successor.granted_at = own.first_reported_at + min(WARM_UP_S, self._terms.stage_s)
+            successor.granted_at = own.first_reported_at + self._warm_up_s
             successor.has_turn = now >= successor.granted_at
             return _GRANTED if successor.has_turn else _wait("the end of its start")
         if (is_first_end or last.is_orderly) and now < last.ended_at + SUCCESSOR_S:

@@ -50,6 +50,10 @@ class End(NamedTuple):
     """Whether it was waiting for its turn."""
 
     @property
+    def run_s(self) -> float:
+        return self.failure.at - self.started_at
+
+    @property
     def is_crash(self) -> bool:
         return self.failure.cause not in {KILLED, *ORDINARY_ENDS}
 
@@ -79,13 +83,24 @@ def _describe_end(last: readers.Ack) -> str:
 class Host:
     """The processes of one program on one host. All times are monotonic."""
 
-    __slots__ = ("__weakref__", "_ended", "_running", "_session", "failures", "last_ack", "replacements")
+    __slots__ = (
+        "__weakref__",
+        "_ended",
+        "_running",
+        "_session",
+        "failed_start",
+        "failures",
+        "last_ack",
+        "replacements",
+    )
 
     def __init__(self, first: readers.Ack) -> None:
         self.last_ack = first
         self.failures: tuple[Failure, ...] = ()
         self.replacements: tuple[float, ...] = ()
         """When a process was replaced without a failure. One round of replacements counts once."""
+        self.failed_start: End | None = None
+        """The end that the latest successor has followed, if that process has failed within its first minute."""
         self._running: dict[Key, float] = {}
         """When each process would fall silent."""
         self._ended: dict[Key, End] = {}
@@ -122,6 +137,8 @@ class Host:
             self.failures = keep_latest((*self.failures, Failure(now, "")))
         if previous is None and self._ended:
             ends, self._ended = list(self._ended.values()), {}
+            short = (one for one in ends if not one.kind and one.run_s < limits.PROBATION_S)
+            self.failed_start = max(short, key=lambda one: one.run_s, default=None)
             if failure := None if ack.restarts else self._find_failure(ends, now):
                 self.failures = keep_latest((*self.failures, failure))
             elif max(one.started_at for one in ends) >= max(self.replacements, default=-math.inf):
@@ -144,7 +161,7 @@ class Host:
     def _is_killed_again(self, end: End) -> bool:
         """A rolling restart ends each old process once, but never the young ones that have replaced them."""
         is_successor = bool(self.replacements) and end.started_at >= self.replacements[-1]
-        return end.failure.cause == KILLED and is_successor and end.failure.at < end.started_at + limits.PROBATION_S
+        return end.failure.cause == KILLED and is_successor and end.run_s < limits.PROBATION_S
 
     def _is_new_failure(self, end: End) -> bool:
         last_at = self.failures[-1].at if self.failures else -math.inf
