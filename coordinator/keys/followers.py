@@ -46,7 +46,7 @@ def note_folder(ctx: context.RequestContext, folder: str) -> None:
 
 
 async def _read_remembered(ctx: context.RequestContext) -> frozenset[str] | None:
-    """Return None after release 0.12.0, which stores no list."""
+    """Return None for a store of 0.12.0 or earlier, which has no list."""
     reports = ctx.component(Reports)
     if reports.remembered is None and (item := await ctx.store.get(keys.KV_FOLLOWED)) and reports.remembered is None:
         reports.remembered = msgspec.json.decode(item.value, type=frozenset[str])

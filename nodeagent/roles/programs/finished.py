@@ -28,7 +28,7 @@ Otherwise an upgrade of Tiercast runs every finished program again.
 
 def is_done(target: program.Program) -> bool:
     """Return whether the program has already succeeded with these parameters. If they differ only in how they name
-    root, update the record, because release 0.12.0 would not recognise it.
+    root, the program counts as done, and its record is updated.
     """
     if target.params.restart_policy == "always":
         return False

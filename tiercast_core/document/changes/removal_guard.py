@@ -23,7 +23,7 @@ from tiercast_core.document.changes import diff, renames
 UNSAID = -1
 """The default limit on removals, with which a change is rejected if it has a `Removals.hazard`."""
 NO_SITE = -2
-"""The same limit as the command line sends it, because release 0.12.0 guards sites only for this value."""
+"""The same limit as the command line sends it, also that of 0.13.0."""
 UNGUARDED = -3
 """The limit on removals that allows any change."""
 
