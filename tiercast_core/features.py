@@ -76,6 +76,8 @@ def behaviour(since: int, description: str, readers: AffectedComponents = Affect
     return Feature(since, "behaviour", description, readers)
 
 
+FOLDER_SECRETS: Final = behaviour(15, "a secret in the settings of a role", AffectedComponents.WORKER)
+
 IN_DOCUMENTS: Final[tuple[Feature, ...]] = ()
 """The rows of `keys` and `parameters`."""
 

@@ -289,6 +289,45 @@ def _check_staged_changes(space: transactions.Keyspace, purged: key_history.Dele
             )
 
 
+async def purge_earlier_values(
+    ctx: context.RequestContext, caller: context.Caller, request: kv.PurgeHistory
+) -> kv.PurgedHistory:
+    """Remove all entries of some keys but those with their current values. The audit entry is written first. Raises
+    `RefusedError` if a running change or the history of sections has values for the keys.
+    """
+    access = operations.Access(ctx, caller)
+    space, recorder = access.space, access.space.history
+    selected = {access.key(name, request.encoding, writes=True): name for name in request.keys}
+    await _catch_up(space)
+    covered = key_history.Deletion(tuple((key, b"") for key in selected), 0.0, "", revision=space.usage.revision)
+    _check_staged_changes(space, covered)
+    if any(recorder.sections_with_keys(covered)):
+        raise errors.RefusedError(
+            "nothing was purged, because these keys have had values by site",
+            hint="remove each key from the sections, and then run `tiercast kv del KEY --purge`",
+        )
+    async with ctx.lock_for_change():
+        detail = f"earlier values of {wording.listing(key.decode(errors='backslashreplace') for key in selected)}"
+        await ctx.commit(context.Change((), ctx.state, caller=caller, detail=detail))
+    entries, unchanged = 0, []
+    for key, name in selected.items():
+        slots = recorder.index.slots.get(key, [])
+        earlier = slots[:-1] if slots and slots[-1].type is key_history.Type.PUT else slots[:]
+        if any(slot.type is key_history.Type.PUT for slot in earlier):
+            recorder.horizons.advance(
+                key_history.Cause.DROPPED, (key, key + b"\0"), sum(slots[-1].place), slots[-1].time
+            )
+            recorder.drop(earlier)
+            entries += len(earlier)
+        else:
+            unchanged.append(name)
+    await _store_backlog(ctx, space)
+    if entries:  # the servers then rewrite the files that have their published keys
+        await space.commit(transactions.Branches(success=(commands.Put(keys.KV_PURGED, b""),)))
+    kept = tuple(name for key, name in selected.items() if space.usage.has(key))
+    return kv.PurgedHistory(entries=entries, kept=kept, unchanged=tuple(unchanged))
+
+
 async def drop(ctx: context.RequestContext, caller: context.Caller, request: kv.DropHistory) -> kv.DroppedHistory:
     """Remove old entries of histories, and keep the keys. The audit entry is written first."""
     access = operations.Access(ctx, caller)

@@ -20,7 +20,7 @@ from tiercast.api import base, routes, stages
 from tiercast.common import wording
 from tiercast_core.document import applications, grants, standby
 
-_SECRET_CHANGES = frozenset({base.Verb.SECRET_PUT, base.Verb.SECRET_ROTATE})
+_SECRET_CHANGES = frozenset({base.Verb.SECRET_PUT, base.Verb.SECRET_ROTATE, base.Verb.SECRET_APPLY})
 _SHOWN = 80
 
 

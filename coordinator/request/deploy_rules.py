@@ -78,6 +78,7 @@ OPERATIONS: Mapping[base.Verb, Rule] = {
     _V.SECRET_STATUS: Rule(Subject.NOTHING, "prefix"),
     _V.SECRET_PUT: Rule(Subject.NAMES, "name", _CHANGE | {"value"}),
     _V.SECRET_ROTATE: Rule(Subject.NAMES, "patterns", _CHANGE),
+    _V.SECRET_APPLY: Rule(Subject.NAMES, "names", _CHANGE | {"folder", "values", "new_entries"}),
     _V.ARTIFACTS: Rule(Subject.NOTHING, "find_unused"),
     _V.ARTIFACT_STATUS: Rule(Subject.NOTHING, "name"),
     _V.ARTIFACT_UPLOAD: Rule(Subject.NOTHING, "pack", {"size", "offset", "data"}),

@@ -14,7 +14,7 @@ from tiercast.api import secrets
 from tiercast.common import limits
 from tiercast_core.trust import secret_values
 
-FOLDER_SECRETS = 256  # each program lists its folder twice a minute
+FOLDER_SECRETS = limits.SECRETS_PER_FOLDER
 FOLDER_BYTES = 2 * limits.SECRET_BYTES  # as base64, the values still fit into one response
 AUDITED_READS = 100_000  # about 20 MiB; beyond this number, a read is audited again
 

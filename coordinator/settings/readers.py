@@ -86,6 +86,7 @@ def _record(ctx: context.RequestContext, caller: context.Caller, ack: readers.Ac
     failures = reports.table.failures
     followers.note_folder(ctx, ack.prefix)
     key = reports.table.report(caller.name, secret_reports.check(caller.person, ack), now, connection)
+    reports.table.note_token(key, caller.person.token)
     if reports.table.failures > failures:
         controller.notice_failure(ctx, record.CLIENTS)
     ctx.component(rejections.Rejections).note(caller.name, ack, now)

@@ -134,9 +134,7 @@ class ProcessRole:
         wanted = program.Program(new, current.context, current.notify_address)
         try:
             wanted.check()
-            uses = {(one.settings, one.settings_json, one.settings_keep_names) for one in (old, new)}
-            if new.settings is not None and len(uses) > 1 and self._is_running():
-                await role_settings.check_folder(wanted)
+            await self._check_settings(old, wanted)
             await wanted.check_ports(taken=frozenset(process_params.ports(old)))
             await file_check.validate_files(wanted)
             wanted.files.stage(wanted.file_specs())
@@ -157,6 +155,8 @@ class ProcessRole:
         except role.RoleRefusedError as refusal:
             return role.Refused(refusal.code, refusal.detail)
         self._program, self._drifted = wanted, ()
+        if self._settings is not None and old.secrets != new.secrets:
+            self._settings.on_secrets()
         if new.standby is not None and self._activity is None:
             instance = self._create_mode_controller(mode_tracker.ACTIVE)
             current.context.background(instance.run)
@@ -320,6 +320,16 @@ class ProcessRole:
         self._supervisor.signal(machine.SIGKILL)
 
     # --- settings --------------------------------------------------------------------------------------------------
+
+    async def _check_settings(self, old: process_params.ProcessParams, wanted: program.Program) -> None:
+        """Raise `RoleRefusedError` if a running program would be stopped for one that cannot get its settings."""
+        new = wanted.params
+        if new.settings is None or not self._is_running():
+            return
+        if len({(one.settings, one.settings_json, one.settings_keep_names) for one in (old, new)}) > 1:
+            await role_settings.check_folder(wanted)
+        elif self._settings is not None:
+            self._settings.check_secrets(wanted)
 
     async def _begin_settings(self) -> bool:
         control = role_settings.Control(

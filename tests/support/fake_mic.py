@@ -209,6 +209,7 @@ GOOD: dict[str, Any] = {
         )
     ),
     base.Verb.SECRET_PUT: secrets.Stored("db/b001", 1, False),
+    base.Verb.SECRET_APPLY: secrets.FolderApplied(),
     base.Verb.SECRET_ROTATE: secrets.Rotated((secrets.NewVersion("db/b001", 3, False),)),
     base.Verb.SECRET_REMOVE: secrets.Removed("db/b001", 2),
     base.Verb.SECRET_REVEAL: secrets.Value("db/b001", 2, b"\xffvalue"),

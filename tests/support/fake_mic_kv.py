@@ -64,6 +64,7 @@ GOOD: dict[str, Any] = {
     ),
     base.Verb.KV_PAST: kv.Past(revision=41, entries=(kv.HistoryEntry(type="put", key=ITEM.key, value="n2"),)),
     base.Verb.KV_DROP_HISTORY: kv.DroppedHistory(entries=2, size_bytes=200),
+    base.Verb.KV_PURGE_HISTORY: kv.PurgedHistory(entries=2),
     base.Verb.KV_PURGE: kv.Purged(revision=46, deleted=1, entries=2),
     base.Verb.KV_TAKE: kv.Taken(backlog=3),
     base.Verb.KV_GRANT: LEASE,

@@ -477,6 +477,20 @@ class DroppedHistory(msgspec.Struct, frozen=True, kw_only=True):
     size_bytes: int
 
 
+class PurgeHistory(_Request, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """Removes the earlier values from the histories of keys. A key that exists keeps its value."""
+
+    keys: Annotated[tuple[str, ...], msgspec.Meta(min_length=1, max_length=limits.KV_TXN_CONDITIONS)]
+
+
+class PurgedHistory(msgspec.Struct, frozen=True, kw_only=True):
+    entries: int
+    kept: tuple[str, ...] = ()
+    """The keys that still have a value."""
+    unchanged: tuple[str, ...] = ()
+    """The keys whose history had no earlier value."""
+
+
 class Purge(_Change, frozen=True, forbid_unknown_fields=True, kw_only=True):
     key: str
     prefix: bool = False

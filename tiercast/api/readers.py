@@ -21,6 +21,7 @@ FINISHED, STOPPED = "finished", "stopped"
 
 OVERRIDDEN = 16  # keys in one report; those that have changed last come first
 OVERRIDDEN_SECRET = -1  # in place of a key's revision
+TAKES_SECRETS = "+secrets"  # ends the ID of a client that reads the secrets which the markers of its folder declare
 TURN_S = 600.0  # a replica that has vanished during its turn, perhaps because of the values, keeps the turn this long
 
 _Name = Annotated[str, msgspec.Meta(max_length=limits.DETAIL_CHARACTERS)]

@@ -354,6 +354,10 @@ ROUTES = (
           kv.DropHistory, kv.DroppedHistory, "keys.history:drop",
           "Remove old history, and keep the keys.",
           mutates=True, body=Body.SMALL),
+    Route(_V.KV_PURGE_HISTORY, "POST", KV + "/purge-history", _OPERATOR,
+          kv.PurgeHistory, kv.PurgedHistory, "keys.history:purge_earlier_values",
+          "Remove the earlier values from the histories of keys, and keep the keys.",
+          mutates=True, body=Body.SMALL, codes=("refused",), other_domains=True),
     Route(_V.KV_PURGE, "POST", KV + "/purge", _OPERATOR,
           kv.Purge, kv.Purged, "keys.history:purge",
           "Delete a key, or all keys with a prefix, together with the history.",
@@ -675,6 +679,11 @@ ROUTES = (
           "Give the matching secrets new generated values, and roll the values out as one revision. An operator's "
           "token needs a `secrets` scope.",
           mutates=True, body=Body.SMALL, codes=("invalid", *_OF_CHANGE)),
+    Route(_V.SECRET_APPLY, "POST", ADMIN + "/secrets/apply", _OPERATOR,
+          secrets.ApplyFolder, secrets.FolderApplied, "releases.secret_changes.folder_secrets:apply",
+          "Set the secrets of a folder of settings in one transaction, if its running readers can get them. An "
+          "operator's token needs a `secrets` scope.",
+          mutates=True, body=Body.VALUES, secret=True, codes=("invalid", *_OF_CHANGE)),
     Route(_V.SECRET_REMOVE, "POST", ADMIN + "/secrets/remove", _OPERATOR,
           secrets.Remove, secrets.Removed, "releases.secret_changes.secret_verbs:remove",
           "Delete a secret that no role uses. An operator's token needs a `secrets` scope.",

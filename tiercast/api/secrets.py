@@ -1,4 +1,4 @@
-"""Defines the requests and responses for secrets. Only `Put` and `Value` contain the value of a secret."""
+"""Defines the requests and responses for secrets. Only `Put`, `ApplyFolder` and `Value` contain values."""
 
 import msgspec
 
@@ -102,6 +102,43 @@ class Rotated(msgspec.Struct, frozen=True):
     applied: base.Applied | None = None
     """The revision that rolls out the new versions, or None if no role uses any of the secrets."""
     programs: Programs | None = None
+
+
+class ApplyFolder(_Change, frozen=True, kw_only=True):
+    """Sets the secrets of a folder of settings together, as `tiercast kv apply` does before it writes the keys."""
+
+    folder: str
+    """The absolute name of the folder of keys."""
+    names: tuple[str, ...]
+    values: tuple[bytes | None, ...]
+    """The value for each name. With null, the secret must exist, and keeps its value."""
+    new_entries: tuple[str, ...] = ()
+    """The absolute names of the entries that are about to become secrets. Every running reader must be able to get
+    them.
+    """
+
+    def __repr__(self) -> str:
+        return f"ApplyFolder(names={self.names!r})"
+
+
+class FolderSecret(msgspec.Struct, frozen=True, kw_only=True):
+    name: str
+    version: int
+    previous: int
+    """The version before the request, or 0 if there was none. It equals `version` if the value is unchanged."""
+    author: str = ""
+    """If the value changes, the account that has set the previous version."""
+    restores: int = 0
+    """An earlier version that had the new value, if there is one."""
+
+
+class FolderApplied(msgspec.Struct, frozen=True, kw_only=True):
+    secrets: tuple[FolderSecret, ...] = ()
+    applied: base.Applied | None = None
+    """The revision that rolls out the new versions, or None if no role uses any of them."""
+    programs: Programs | None = None
+    is_collecting: bool = False
+    """Whether nothing was done, because not all readers have reported since a restart or failover."""
 
 
 class Remove(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

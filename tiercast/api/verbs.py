@@ -57,6 +57,7 @@ class Verb(enum.StrEnum):
     KV_HISTORY = "kv.history"
     KV_PAST = "kv.past"
     KV_DROP_HISTORY = "kv.drop-history"
+    KV_PURGE_HISTORY = "kv.purge-history"
     KV_PURGE = "kv.purge"
     KV_GRANT = "kv.grant"
     KV_KEEPALIVE = "kv.keepalive"
@@ -140,6 +141,7 @@ class Verb(enum.StrEnum):
     SECRET_STATUS = "secrets.status"  # noqa: S105 the name of a verb
     SECRET_PUT = "secrets.put"  # noqa: S105 the name of a verb
     SECRET_ROTATE = "secrets.rotate"  # noqa: S105 the name of a verb
+    SECRET_APPLY = "secrets.apply"  # noqa: S105 the name of a verb
     SECRET_REMOVE = "secrets.remove"  # noqa: S105 the name of a verb
     SECRET_REVEAL = "secrets.reveal"  # noqa: S105 the name of a verb
     REVEAL_FOLDER = "reveal.folder"

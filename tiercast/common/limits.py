@@ -274,6 +274,7 @@ SECRETS = 20_000  # a plan reads the whole index
 SECRETS_TOTAL_BYTES = 128 * 1024 * 1024  # of all versions; every store member holds them in memory
 SECRETS_PER_CHANGE = 1_000  # each takes up to three operations of one transaction
 SECRET_GENERATED_CHARACTERS = 32  # letters and digits, which need no quoting anywhere; about 190 bits
+SECRETS_PER_FOLDER = 256  # each program lists its folder twice a minute
 SECRETS_PER_ROLE = 64  # the role's output is searched for each of them
 
 # Jobs

@@ -101,14 +101,14 @@ class SecretCache:
     """The file that has a program's secrets, without encryption, for as long as its token is not known to be bad."""
 
     def __init__(self, path: pathlib.Path, prefix: str, secrets_prefix: str) -> None:
-        self.path, self._prefix, self._secrets_prefix = path, prefix, secrets_prefix
+        self.path, self._prefix, self.secrets_prefix = path, prefix, secrets_prefix
         self.is_revoked = False
         self._written: Cached | None = None
         self._lock = ownership.PerProcess(threading.Lock)
 
     def load(self) -> CachedWithSecrets | None:
         cached = _load(self.path, self._prefix, CachedWithSecrets)
-        if cached is not None and cached.secrets_prefix != self._secrets_prefix:
+        if cached is not None and cached.secrets_prefix != self.secrets_prefix:
             _LOG.warning("cannot use the cache %s: it has the secrets of %s", self.path, cached.secrets_prefix)
             return None
         return cached

@@ -37,14 +37,16 @@ class Caches:
         cached: cache_file.Cached | None
         if self._secrets is not None and (whole := self._secrets.load()) is not None:
             cached, self.loaded_from = whole, self._secrets.path
-            secrets = sources.Secrets(whole.secrets, prefix=whole.secrets_prefix, versions=whole.versions)
+            is_named = self._source.has_secrets
+            prefix = whole.secrets_prefix if is_named or whole.versions else ""
+            secrets = sources.Secrets(whole.secrets, prefix=prefix, versions=whole.versions, is_named=is_named)
         elif self._path is not None and (cached := cache_file.load(self._path, self._source.prefix)) is not None:
-            self._written, secrets = cached, await self._source.read_secrets(runtime)
+            self._written, secrets = cached, await self._source.read_secrets(runtime, cached.keys)
         else:
             return None
 
         def to_snapshot(one: cache_file.Unproven) -> sources.Snapshot:
-            own = sources.Secrets(one.secrets, prefix=secrets.prefix, versions=one.versions)
+            own = sources.Secrets(one.secrets, prefix=secrets.prefix, versions=one.versions, is_named=secrets.is_named)
             return sources.Snapshot(one.keys, one.revision, secrets if cached is self._written else own)
 
         return Contents(
@@ -73,7 +75,7 @@ class Caches:
             whole = cache_file.CachedWithSecrets(
                 *fields, tuple(map(_with_secrets, contents.recent)), contents.is_service, is_untried,
                 longest_start=contents.longest_start,
-                secrets_prefix=secrets.prefix, secrets=secrets.texts, versions=secrets.versions,
+                secrets_prefix=self._secrets.secrets_prefix, secrets=good.secret_texts, versions=secrets.versions,
             )  # fmt: skip
             if is_untried:
                 whole = cache_file.keep_good_values(self._secrets.path, whole, _with_secrets(good))
@@ -88,4 +90,4 @@ class Caches:
 
 
 def _with_secrets(snapshot: sources.Snapshot) -> cache_file.Unproven:
-    return cache_file.Unproven(snapshot.keys, snapshot.revision, snapshot.secrets.texts, snapshot.secrets.versions)
+    return cache_file.Unproven(snapshot.keys, snapshot.revision, snapshot.secret_texts, snapshot.secrets.versions)

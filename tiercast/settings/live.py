@@ -25,7 +25,7 @@ import msgspec
 
 from tiercast import errors, transport
 from tiercast.api import readers
-from tiercast.common import key_names, key_tree, redaction, wording
+from tiercast.common import key_names, key_secrets, key_tree, redaction, wording
 from tiercast.connection.portable import closable, ownership, runtimes, threads
 from tiercast.settings import (
     base_reads,
@@ -98,6 +98,8 @@ class _Process:
         self.reporter = reports.Reporter(
             client, source.prefix, program, source.send_report and self.turn.send, get_status
         )
+        if isinstance(source, sources.Store):
+            self.reporter.id += readers.TAKES_SECRETS
         self.runtime = runtimes.Limited(runtimes.BLOCKING)
         self.last_call: callbacks.Outcome | None = None
         self.caller: callbacks.Caller | None = None
@@ -136,6 +138,8 @@ class Settings(closable.Closable, Generic[_M]):
         self.error: errors.TiercastError | None = None
         """Why `current` may differ from the store: an outage, a rejected token or an invalid value."""
         self._source, self._converter = source, converter
+        if isinstance(source, sources.Store):
+            source.uses = converter.uses
         self._caches, self._caches_for_outages = caches.Caches(source, cache), caches_for_outages
         self._callback_error = ""
         self._state: Converted[_M] | None = None
@@ -384,7 +388,7 @@ class Settings(closable.Closable, Generic[_M]):
         settings, uses = self._convert(snapshot), self._converter.uses
         texts = {name: text or "" for name, text in snapshot.texts.items() if previous.texts and uses(name)}
         declared = filter(self._converter.declares, previous.texts)  # only a field can have a default
-        removed = {name: previous.texts[name] or "" for name in declared if name not in texts}
+        removed = {name: previous.texts[name] or "" for name in declared if previous.is_named and name not in texts}
         if kept := secret_defaults.replaced(settings, texts, removed, self._converter.convert):
             snapshot = msgspec.structs.replace(snapshot, secrets=snapshot.secrets.keeping(previous, kept))
             settings = self._convert(snapshot)
@@ -394,8 +398,9 @@ class Settings(closable.Closable, Generic[_M]):
         """Raise `InvalidSettingsError` if defaults stand in for a whole folder or for a password."""
         source, secrets = self._source, new.snapshot.secrets
         names = [name for name, text in new.snapshot.keys.items() if text != "" or name[-1:] not in {"", "/"}]
-        has_keys = bool(names) and any(map(self._converter.uses, (*names, *secrets.texts)))
-        defaults = list(secret_defaults.find(new.settings)) if secrets.prefix and not source.is_development else []
+        names += key_secrets.list_secrets(new.snapshot.keys)
+        has_keys = bool(names) and any(map(self._converter.uses, (*names, *new.snapshot.secret_texts)))
+        defaults = list(secret_defaults.find(new.settings)) if source.has_secrets and not source.is_development else []
         if secrets.removed and not (defaults or self._is_running):
             texts = {name: text or "" for name, text in new.snapshot.texts.items() if self._converter.uses(name)}
             removed = [name for name in secrets.removed if name not in texts and self._converter.declares(name)]
@@ -469,6 +474,9 @@ class Settings(closable.Closable, Generic[_M]):
         used, hint = {name: text for name, text in snapshot.texts.items() if self._converter.uses(name)}, ""
         if binary := [name for name, text in used.items() if text is None]:
             reason = report = f"the value of {binary[0]} is not UTF-8 text"
+        elif lacking := self._find_lacking_secrets(snapshot):
+            reason = report = f"the program cannot get these secrets of the folder: {_listed(lacking)}"
+            hint = self._source.SECRETS_HINT
         elif withheld := [name for name in snapshot.secrets.withheld if self._converter.declares(name)]:
             reason = report = f"the coordinator withholds the secret for {withheld[0]}"
             hint = "give the program a secret of its own, which neither single sign-on nor a receiver uses"
@@ -476,7 +484,7 @@ class Settings(closable.Closable, Generic[_M]):
             texts = {name: text or "" for name, text in used.items()}
             texts |= dict.fromkeys(filter(key_names.is_type_marker, snapshot.keys), "")
             try:
-                settings = self._converter.convert(texts, snapshot.secrets.texts.keys())
+                settings = self._converter.convert(texts, snapshot.secret_texts.keys())
             except errors.TiercastError as error:
                 reason, hint, report = error.message, error.hint, getattr(error, "report", error.message)
             else:
@@ -487,6 +495,10 @@ class Settings(closable.Closable, Generic[_M]):
                 return settings
         message = wording.escape_line_breaks(f"invalid settings in {self.prefix}: {reason}")
         raise models.InvalidSettingsError(message, hint=hint, report=report)
+
+    def _find_lacking_secrets(self, snapshot: sources.Snapshot) -> list[str]:
+        declared = filter(self._converter.uses, key_secrets.list_secrets(snapshot.keys))
+        return [key_secrets.to_secret_name(self.prefix + one) for one in declared if one not in snapshot.secrets.texts]
 
     def _warn_of_defaults(self, texts: sources.Texts, previous: sources.Texts | None) -> None:
         """Log the usual reasons why a field has its default although somebody has meant to set it."""

@@ -145,6 +145,7 @@ class Model(Generic[_M]):
     def convert(self, texts: Mapping[str, str], secret_names: Container[str] = ()) -> _M:
         """Raises `InvalidSettingsError`, which does not refer to the model's own exception and its values."""
         faults: list[reasons.Fault] = []
+        self.has_secrets = self.has_secrets or bool(secret_names)
         given, texts = texts, self._translate(texts, secret_names)
         try:
             for document in self._readings(texts):

@@ -86,7 +86,7 @@ class Reporter:
         """The field of `readers.Ack`. It must be set before the status that it belongs to."""
         self._failures, self._next_at = 0, 0.0
         self._last_sent: Status | None = None
-        self._id, self._host, self._numbers = os.urandom(12).hex(), _fit(socket.gethostname()), itertools.count(1)
+        self.id, self._host, self._numbers = os.urandom(12).hex(), _fit(socket.gethostname()), itertools.count(1)
         self.thread: threading.Thread | None = None
         self.watch: watches.Watch | None = None
         """A report on its connection wakes no thread. Whoever reads the watch calls `repeat` if it is interrupted."""
@@ -151,7 +151,7 @@ class Reporter:
             end = self.program_end if status.restarts else self._outcome.end
             status = Status(restarts=True) if status.restarts else Status(callback_error=self._outcome.error)
         return readers.Ack(
-            prefix=self._prefix, id=self._id, number=number, host=self._host, program=self._program, pid=os.getpid(),
+            prefix=self._prefix, id=self.id, number=number, host=self._host, program=self._program, pid=os.getpid(),
             closed=is_last, revision=status.revision, keys=status.keys, rejected=status.rejected,
             reason=_fit(status.reason), postponed=_fit(status.postponed), callback_error=_fit(status.callback_error),
             secrets=status.secrets, restarts=status.restarts, ready_timeout_s=status.ready_timeout_s,

@@ -16,7 +16,7 @@ import msgspec
 
 from tiercast import errors, items, operations, transactions, transport, watches
 from tiercast.api import kept_values, kv, readers, secrets
-from tiercast.common import key_names, key_types, limits, wording
+from tiercast.common import key_names, key_secrets, key_types, limits, wording
 from tiercast.connection import api_client, key_requests, local_socket
 from tiercast.connection.portable import agent, exceptions, runtimes
 from tiercast.settings import base_reads, cache_file, reports
@@ -27,6 +27,7 @@ LOCAL_CHECK_S = 15.0  # between the checks that an unchanged folder is still pub
 Texts = dict[str, str | None]
 """The values by their names in the folder. None stands for a value that is not UTF-8."""
 _READ_SECRETS = f"{api_client.ADMIN}/secrets/read"
+_OUTAGE_HINT = "to start during an outage, the program needs `secret_cache` or --secret-cache"
 _LOG = logging.getLogger("tiercast")
 
 
@@ -42,13 +43,17 @@ class Secrets(msgspec.Struct, frozen=True):
     """The names in `texts` whose secrets have been removed, and which the program keeps instead of a default."""
     removed: tuple[str, ...] = ()
     """The names whose secrets have been removed at any time."""
+    is_named: bool = True
+    """Whether the program has named a folder of secrets. Otherwise, it gets only those that its keys declare."""
+    own_state: str = ""
+    """If the program has named another folder, the digest of the one with the secrets that its keys declare."""
 
     def __repr__(self) -> str:
         return f"Secrets({sorted(self.texts)})"
 
     def has_same_origin(self, other: "Secrets") -> bool:
         """Return whether both come from the same state of the coordinator's folder."""
-        return (self.state, self.withheld) == (other.state, other.withheld)
+        return (self.state, self.own_state, self.withheld) == (other.state, other.own_state, other.withheld)
 
     def keeping(self, old: "Secrets", names: list[str]) -> "Secrets":
         texts = self.texts | {name: old.texts[name] for name in names}
@@ -77,8 +82,15 @@ class Snapshot(msgspec.Struct, frozen=True):
         return key_types.count_keys(self.keys, with_markers=self.counts_markers)
 
     @property
+    def secret_texts(self) -> Texts:
+        texts = self.secrets.texts
+        if self.secrets.is_named or not texts:
+            return texts
+        return {name: texts[name] for name in key_secrets.list_secrets(self.keys) if name in texts}
+
+    @property
     def texts(self) -> Texts:
-        return self.keys | self.secrets.texts
+        return self.keys | self.secret_texts
 
 
 _EMPTY = Snapshot({}, 0)
@@ -89,7 +101,9 @@ class OutageError(Exception):
 
 
 class Store:
-    """A folder of keys at the coordinator, with an optional folder of secrets."""
+    """A folder of keys at the coordinator, with the secrets that it declares, and an optional folder of secrets."""
+
+    SECRETS_HINT = "apply the file again, or set the secret with `tiercast secret put`"
 
     def __init__(
         self,
@@ -102,14 +116,17 @@ class Store:
     ) -> None:
         if secrets_prefix is not None and not (isinstance(secrets_prefix, str) and secrets_prefix.strip("/")):
             raise errors.UsageError("the folder of secrets must have a name", hint="name a folder such as shop/")
-        if secret_cache is not None and secrets_prefix is None:
-            raise errors.UsageError("a cache for secrets needs a folder of secrets", hint="name the folder of secrets")
         self.prefix, self.has_secrets = _absolute_folder(prefix), secrets_prefix is not None
         self.allows_empty, self.is_development = allow_empty, False
         self.starts_empty = False
         """Whether the folder may be empty until the program has had keys."""
         self.send_report: reports.Send | None = lambda ack: reports.send_ack(get_api(), ack)
-        self._get_api, self._secrets_prefix = get_api, str(secrets_prefix).removesuffix("/") + "/"
+        self.uses: Callable[[str], bool] = lambda _name: True
+        """Tells the entries that the program takes. It needs no right to the other secrets of the folder."""
+        self._get_api, self._own_prefix = get_api, key_secrets.to_secret_name(self.prefix)
+        self._secrets_prefix = self._own_prefix if secrets_prefix is None else secrets_prefix.removesuffix("/") + "/"
+        self._folders: dict[str, Secrets] = {}
+        """The last response for each folder of secrets."""
         self.secret_cache = (
             None
             if secret_cache is None
@@ -180,21 +197,22 @@ class Store:
         found = (await self._get_api().on(runtime).once().send(ask)).as_(kept_values.Kept)
         return _to_snapshot(self.prefix, found, self._known, self.implied_markers)
 
-    async def read_secrets(self, runtime: runtimes.Runtime) -> Secrets:
-        return (await self._add_secrets(self._get_api().on(runtime), {}, 0)).secrets
+    async def read_secrets(self, runtime: runtimes.Runtime, keys: Texts) -> Secrets:
+        return (await self._add_secrets(self._get_api().on(runtime), keys, 0)).secrets
 
     def follow(self, runtime: runtimes.Runtime, reporter: reports.Reporter) -> Generator[Snapshot, None, None]:
         """Yield the folder at once, and at least after each change. `runtime` must be blocking."""
-        api, wait_s = self._get_api().on(runtime).once(), SECRETS_S if self.has_secrets else math.inf
+        api = self._get_api().on(runtime).once()
         yield (snapshot := runtimes.run(self.read(runtime, retry=False)))
         watch = reporter.watch = watches.Watch(self.prefix, snapshot.revision + 1, prefix=True, on_outage=_end_watch)
         with contextlib.closing(watch):
             while True:
+                wait_s = SECRETS_S if self._known.prefix else math.inf
                 if (changes := runtimes.run(watch.advance(api, wait_s))) is None:
                     reporter.repeat()
                 elif changes.events or changes.types or changes.reset:
                     yield (snapshot := runtimes.run(self._advance(api, _EMPTY if changes.reset else snapshot, changes)))
-                elif self.has_secrets:
+                elif self._known.prefix:
                     same = operations.Changes(snapshot.revision, (), staged=snapshot.staged)
                     yield (snapshot := runtimes.run(self._advance(api, snapshot, same)))
 
@@ -210,31 +228,66 @@ class Store:
 
     async def _add_secrets(self, api: transport.Transport, keys: Texts, revision: int) -> Snapshot:
         """A change of the keys causes a check too, so that a new user name never arrives before its password."""
-        if self.has_secrets and (keys != self._checked[0] or time.monotonic() >= self._checked[1] + SECRETS_S):
-            known, prefix = self._known, self._secrets_prefix
-            body = msgspec.json.encode(secrets.ReadFolder(prefix=prefix, known=known.state))
-            try:
-                found = (await api.send(api_client.post(_READ_SECRETS, body, ""))).as_(secrets.Folder)
-            except errors.UnknownOutcomeError:  # the request changes nothing
-                raise errors.UnreachableError(f"no answer from {api.place} to the request for secrets") from None
-            withheld = tuple(name.removeprefix(prefix) for name in found.withheld)
-            if withheld and withheld != known.withheld:
-                message = "these secrets belong to single sign-on or to a receiver, so no program gets them: %s"
-                _LOG.warning(message, wording.listing(found.withheld))
-            if found.values == ():
-                _LOG.warning("there are no secrets in %s", prefix)
-            texts, versions, removed = known.texts, known.versions, known.removed
-            if found.values is not None:
-                texts = {one.name.removeprefix(prefix): _decode(one.value) for one in found.values}
-                versions = {one.name.removeprefix(prefix): one.version for one in found.values}
-                removed = tuple(name.removeprefix(prefix) for name in found.removed)
-            self._known = Secrets(texts, withheld, prefix, found.state, versions, removed=removed)
-            self._checked = keys, time.monotonic()
+        if keys != self._checked[0] or time.monotonic() >= self._checked[1] + SECRETS_S:
+            named = await self._read_named(api) if self.has_secrets else Secrets(is_named=False)
+            self._known, self._checked = await self._add_declared(api, keys, named), (keys, time.monotonic())
         return Snapshot(keys, revision, self._known, counts_markers=self._counts_markers)
+
+    async def _read_named(self, api: transport.Transport) -> Secrets:
+        known = self._folders.get(self._secrets_prefix, Secrets())
+        found = await self._read_folder(api, self._secrets_prefix)
+        if found.withheld and found.withheld != known.withheld:
+            message = "these secrets belong to single sign-on or to a receiver, so no program gets them: %s"
+            _LOG.warning(message, wording.listing(found.prefix + name for name in found.withheld))
+        if not found.texts and found.state != known.state:
+            _LOG.warning("there are no secrets in %s", found.prefix)
+        return found
+
+    async def _add_declared(self, api: transport.Transport, keys: Texts, named: Secrets) -> Secrets:
+        """Add the secrets that the keys declare. Without a named folder, those of earlier keys stay known too, because
+        the program may still await its turn, or return to those keys.
+        """
+        earlier = {} if self.has_secrets else self._known.texts
+        declared = (name for name in key_secrets.list_secrets(keys) if name not in named.texts and self.uses(name))
+        wanted = {key_secrets.to_secret_name(name): name for name in declared}
+        if not (wanted and self._own_prefix):
+            return msgspec.structs.replace(named, texts=earlier) if earlier else named
+        try:
+            own = named if named.prefix == self._own_prefix else await self._read_folder(api, self._own_prefix)
+        except (errors.NotAllowedError, errors.UnreachableError) as error:
+            names = wording.listing(self._own_prefix + name for name in wanted)
+            is_denied = isinstance(error, errors.NotAllowedError)
+            hint = f"use a token that also has the scope reveal:{self._own_prefix}" if is_denied else _OUTAGE_HINT
+            raise type(error)(f"cannot get the folder's secrets ({names}): {error.message}", hint=hint) from None
+        texts = {name: text for name, text in earlier.items() if name not in wanted.values()}
+        texts |= {name: text for name, text in named.texts.items() if name not in wanted}
+        texts |= {name: own.texts[stored] for stored, name in wanted.items() if stored in own.texts}
+        if self.has_secrets:
+            return msgspec.structs.replace(named, texts=texts, own_state=own.state)
+        versions = {name: number for name, number in own.versions.items() if name in wanted}
+        return Secrets(texts, prefix=own.prefix, state=own.state, versions=versions, is_named=False)
+
+    async def _read_folder(self, api: transport.Transport, prefix: str) -> Secrets:
+        known = self._folders.get(prefix, Secrets())
+        body = msgspec.json.encode(secrets.ReadFolder(prefix=prefix, known=known.state))
+        try:
+            found = (await api.send(api_client.post(_READ_SECRETS, body, ""))).as_(secrets.Folder)
+        except errors.UnknownOutcomeError:  # the request changes nothing
+            raise errors.UnreachableError(f"no answer from {api.place} to the request for secrets") from None
+        withheld = tuple(name.removeprefix(prefix) for name in found.withheld)
+        texts, versions, removed = known.texts, known.versions, known.removed
+        if found.values is not None:
+            texts = {one.name.removeprefix(prefix): _decode(one.value) for one in found.values}
+            versions = {one.name.removeprefix(prefix): one.version for one in found.values}
+            removed = tuple(name.removeprefix(prefix) for name in found.removed)
+        self._folders[prefix] = Secrets(texts, withheld, prefix, found.state, versions, removed=removed)
+        return self._folders[prefix]
 
 
 class Published:
     """A folder in the published keys of the server agent at a socket."""
+
+    SECRETS_HINT = "a server's copy of the keys has no secrets; read the coordinator, or use a role with `settings`"
 
     def __init__(
         self, socket_path: str, prefix: str, reader: str, role: str | None = None, *, allow_empty: bool = False
@@ -245,6 +298,7 @@ class Published:
         self.prefix, self.place = _absolute_folder(prefix), socket_path
         self.reader, self.secret_cache = f"{self.prefix} {reader}", None
         self.allows_empty, self.starts_empty, self.is_development = allow_empty, False, False
+        self.has_secrets = False
         self.send_report: reports.Send | None = reports.AgentReports(socket_path, self.reader, role).send
 
     async def read(self, runtime: runtimes.Runtime, **_options: object) -> Snapshot:
@@ -258,7 +312,7 @@ class Published:
             found = msgspec.json.decode(await exchange.line(), type=kept_values.Kept)
         return _to_snapshot(self.prefix, found, Secrets())
 
-    async def read_secrets(self, runtime: runtimes.Runtime) -> Secrets:  # noqa: ARG002 as in `Store`
+    async def read_secrets(self, runtime: runtimes.Runtime, keys: Texts) -> Secrets:  # noqa: ARG002 as in `Store`
         return Secrets()
 
     def follow(self, runtime: runtimes.Runtime, reporter: reports.Reporter) -> Generator[Snapshot, None, None]:

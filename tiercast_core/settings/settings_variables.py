@@ -11,7 +11,7 @@ from collections.abc import Container, Iterator, Mapping
 import msgspec
 
 from tiercast import errors
-from tiercast.common import key_names, key_tree, key_types, wording
+from tiercast.common import key_names, key_secrets, key_tree, key_types, wording
 from tiercast_core.settings import spring_lists
 
 VARIABLE_BYTES = 128 * 1024 - 1  # Linux's limit for NAME=VALUE
@@ -151,8 +151,10 @@ class JsonVariable(Converter):
 
     def convert(self, texts: Mapping[str, str], secret_names: Container[str] = ()) -> dict[str, str]:
         kept, self._secret_names = key_tree.drop_placeholders(texts).items(), secret_names
-        types = key_types.Types(texts)
-        values = {key: text if key in secret_names else types.to_json(key, text) for key, text in kept}
+        types, typed = key_types.Types(texts), key_secrets.list_secrets(texts)  # these secrets come from a file too
+        values = {
+            key: text if key in secret_names and key not in typed else types.to_json(key, text) for key, text in kept
+        }
         if not values:
             raise _no_keys()
         whole = msgspec.json.encode(key_tree.unescape_names(types.arrange(key_tree.nest(values)))).decode()

@@ -85,6 +85,10 @@ class Program:
         """
         return {key: self.context.secret(secret) for key, secret in self.params.secrets.items()}
 
+    def secrets_by_name(self) -> dict[str, bytes]:
+        """Return the values of the role's secrets by their names at the coordinator."""
+        return {secret.name: self._secrets[key] for key, secret in self.params.secrets.items()}
+
     def command(self, argv: tuple[str, ...], files: pathlib.Path | None = None) -> effects.Command:
         """Build the `effects.Command` that runs `argv` with the program's environment, directory, user and limits.
         Placeholders are replaced. If `files` is given, the placeholder `{files}` expands to that directory.

@@ -27,7 +27,7 @@ from nodeagent.roles.programs import program, readiness, settings_feed
 from nodeagent.supervision import output, saved_settings
 from tiercast import errors
 from tiercast.api import readers
-from tiercast.common import key_types, limits, redaction, wording
+from tiercast.common import key_names, key_secrets, key_types, limits, redaction, wording
 from tiercast.settings import cache_file
 from tiercast_core import role
 from tiercast_core.document import replica_sets
@@ -73,8 +73,26 @@ def convert(target: program.Program, snapshot: settings_feed.Snapshot) -> dict[s
     """Return the variables that `kv exec` would set. Raises `UsageError` if the keys cannot be variables."""
     if binary := [name for name, text in snapshot.keys.items() if text is None]:
         raise errors.UsageError(f"the value of {binary[0]} is not UTF-8 text")
-    variables = _choose_converter(target).convert(_to_texts(snapshot))
+    secrets = _read_secrets(target, snapshot)
+    variables = _choose_converter(target).convert(_to_texts(snapshot) | secrets, secrets.keys())
     return {name: os.fsdecode(text.encode()) for name, text in variables.items()}
+
+
+class _LackingSecretsError(errors.UsageError):
+    """The role does not list a secret that its folder declares. The message quotes no value."""
+
+
+def _read_secrets(target: program.Program, snapshot: settings_feed.Snapshot) -> dict[str, str]:
+    """Return the secrets that the folder declares. Only the document decides which secrets reach a server."""
+    folder = key_names.absolute(target.params.settings or "")
+    names = {one: key_secrets.to_secret_name(folder + one) for one in key_secrets.list_secrets(snapshot.keys)}
+    values = target.secrets_by_name() if names else {}
+    if lacking := wording.listing(name for name in names.values() if name not in values):
+        raise _LackingSecretsError(f"the role's parameter `secrets` needs an entry with `from` for {lacking}")
+    try:
+        return {entry: values[name].decode() for entry, name in names.items()}
+    except UnicodeDecodeError:
+        raise errors.UsageError("a secret of the folder is not UTF-8 text") from None
 
 
 def _choose_converter(target: program.Program) -> settings_variables.Converter:
@@ -99,17 +117,22 @@ async def check_folder(target: program.Program) -> None:
                 problem = error.message
                 await anyio.sleep(settings_feed.RETRY_S)
                 continue
-            with contextlib.suppress(errors.UsageError):
-                convert(target, snapshot)
+            if not (problem := _describe_invalid(target, snapshot)):
                 return
-            problem = _describe_invalid(snapshot)
             break
     raise role.RoleRefusedError(role.SETTINGS_MISSING, f"cannot use the settings in {feed.prefix}: {problem}")
 
 
-def _describe_invalid(snapshot: settings_feed.Snapshot) -> str:
-    has_keys = key_types.count_keys(snapshot.keys, with_markers=False)
-    return "a key cannot be a variable (see `tiercast kv readers`)" if has_keys else "the folder has no keys"
+def _describe_invalid(target: program.Program, snapshot: settings_feed.Snapshot) -> str:
+    """Return why a program cannot get a folder, if it cannot. Every viewer reads the text, so it names no key."""
+    try:
+        convert(target, snapshot)
+    except _LackingSecretsError as error:
+        return error.message
+    except errors.UsageError:
+        has_keys = key_types.count_keys(snapshot.keys, with_markers=False)
+        return "a key cannot be a variable (see `tiercast kv readers`)" if has_keys else "the folder has no keys"
+    return ""
 
 
 class RoleSettings:
@@ -160,6 +183,20 @@ class RoleSettings:
             await self._has_read.wait()
         self._context.background(self._decide)
         return self._fallback.can_start
+
+    def check_secrets(self, wanted: program.Program) -> None:
+        """Raise `RoleRefusedError` if other parameters would take a secret of the folder from the running program."""
+        try:
+            if self._latest is not None and not self._invalid:
+                _read_secrets(wanted, self._latest)
+        except errors.UsageError as error:
+            detail = f"cannot use the settings in {self._feed.prefix}: {error.message}"
+            raise role.RoleRefusedError(role.SETTINGS_MISSING, detail) from None
+
+    def on_secrets(self) -> None:
+        """Convert the folder again, because the role has got other secrets without a restart."""
+        if self._latest is not None and self._unavailable is None:
+            self._on_read(self._latest)
 
     def stop_restarting(self) -> None:
         """Leave the program alone from now on, because the role is stopping."""
@@ -275,7 +312,7 @@ class RoleSettings:
 
     def _describe_problem(self) -> str:
         if self._invalid and self._latest is not None and not self._is_withdrawn:
-            return _describe_invalid(self._latest)
+            return _describe_invalid(self._control.current(), self._latest)
         return "the server agent has not responded yet" if self._unavailable is None else self._unavailable.message
 
     # --- the folder ------------------------------------------------------------------------------------------------

@@ -474,7 +474,7 @@ def test_on_a_terminal_the_program_gets_the_signals_of_other_processes_too(till)
         "--restart --ready true --ready-timeout 0s",
         "--restart --ready no-such-check",
         "--restart --ready=",
-        "--secret-cache file",
+        "--secret-cache file --local",
     ],
 )
 def test_options_that_cannot_have_their_effect_are_rejected(tmp_path, options):

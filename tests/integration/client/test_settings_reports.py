@@ -548,7 +548,7 @@ def test_the_cache_for_secrets_starts_a_program_during_an_outage_until_the_token
     with pytest.raises(tiercast.NotAllowedError):
         system.client(system.new_token("keys-only", scopes=(f"kv:{folder}:r",))).settings(folder, Login, **options)
     assert [path.name for path in tmp_path.iterdir()] == ["keys"]
-    for wrong in ({"secret_cache": file}, options | {"cache": file}):
+    for wrong in ({"secret_cache": file, "cache": file}, options | {"cache": file}):
         with pytest.raises(tiercast.UsageError):
             client.settings(folder, Login, **wrong)
 

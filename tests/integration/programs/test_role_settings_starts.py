@@ -11,7 +11,8 @@ from nodeagent.roles import process_type
 from nodeagent.roles.programs import settings_feed
 from tests.support import conditions
 from tiercast.api import readers
-from tiercast.common import backoff
+from tiercast.common import backoff, key_secrets
+from tiercast_core import role
 from tiercast_core.settings import program_starts
 
 pytestmark = pytest.mark.integration
@@ -93,3 +94,27 @@ def test_a_probe_replaces_the_port_and_the_longest_start_outlasts_the_worker(tmp
         feed.put("good")
         node.start(params)
     assert 801 in timeouts_s
+
+
+def test_a_role_gets_the_folders_secret_only_through_its_parameters_and_restarts_for_a_rotation(tmp_path, feed):
+    (marker,) = key_secrets.to_markers({"/kv/shop/db/password": "sx"})
+    feed.snapshot = settings_feed.Snapshot({"mode": "good", marker.removeprefix(feed.prefix): ""}, 1)
+    script, seen = "trap '' HUP; echo $SHOP_DB_PASSWORD > seen; sleep 600", tmp_path / "state/role1/seen"
+    params = PARAMS | {"command": ["sh", "-c", script], "ready": {"after": "0.1s"}, "reload": "SIGHUP"}
+    with testing.Node(process_type.TYPE, tmp_path) as node:
+        for value in ("first-word", "second-word"):
+            wanted = params | {"secrets": {"db": node.secret(value.encode(), "shop/db/password")}}
+            node.change(wanted) if seen.exists() else node.start(wanted)
+            conditions.until(lambda value=value: seen.exists() and seen.read_text().strip() == value)
+        with pytest.raises(role.RoleRefusedError, match="shop/db/password"):
+            node.change(params)
+        node.stop()
+        assert not any(b"-word" in one.read_bytes() for one in tmp_path.glob("**/settings/*.json"))
+
+
+def test_a_role_that_lacks_the_folders_secret_names_it_and_starts_no_program(tmp_path, feed):
+    (marker,) = key_secrets.to_markers({"/kv/shop/password": "sx"})
+    feed.snapshot = settings_feed.Snapshot({"mode": "good", marker.removeprefix(feed.prefix): ""}, 1)
+    with testing.Node(process_type.TYPE, tmp_path) as node, pytest.raises(testing.FailedError, match="shop/password"):
+        node.start(PARAMS | {"command": ["touch", "started"], "start_timeout": "2s"})
+    assert not (tmp_path / "state/role1/started").exists()

@@ -105,7 +105,11 @@ _restart_options = options.combine(
     help="Pass the whole folder as a JSON object in this one variable, such as SPRING_APPLICATION_JSON for Spring Boot "
     "or NODE_CONFIG for node-config. Lists and the spelling of names then arrive unchanged.",
 )
-@click.option("--secrets", metavar="PREFIX", help="Also pass the secrets in this folder, as if they were keys.")
+@click.option(
+    "--secrets",
+    metavar="PREFIX",
+    help="Pass all secrets in this folder, as if they were keys. Those that `kv apply` has stored need no option.",
+)
 @click.option("--allow-empty", is_flag=True, help="With --secrets, accept a folder without keys.")
 @click.option(
     "--cache",
@@ -133,8 +137,8 @@ def exec_(prefix: str, cache: pathlib.Path | None, secrets: str | None, socket: 
     variables = _choose_converter(prefix, *map(given.pop, ("env_json", "env_prefix", "separator", "keep_names")))
     secret_cache, allow_empty, wants_base = map(given.pop, ("secret_cache", "allow_empty", "base"))
     restarts = _read_restart_options(given)
-    if (allow_empty or secret_cache is not None) and secrets is None:
-        raise errors.UsageError(f"{'--allow-empty' if allow_empty else '--secret-cache'} requires --secrets")
+    if allow_empty and secrets is None:
+        raise errors.UsageError("--allow-empty requires --secrets")
     if given["turns"] and socket is not None:
         hint = "omit --local, or run the program as a role with `settings`"
         raise errors.UsageError("--turns cannot be used with --local, because the coordinator grants turns", hint=hint)
@@ -150,11 +154,12 @@ def exec_(prefix: str, cache: pathlib.Path | None, secrets: str | None, socket: 
         if restarts is not None and not given["together"]:
             turns = program_turns.Turns(console, api, given["turns"] or "", words)
             source.send_report = turns.send
-    elif secrets is None:
+    elif secrets is None and secret_cache is None:
         source = sources.Published(socket, prefix, words[0])
     else:
         hint = "omit --local, or let a role give the program its secrets"
-        raise errors.UsageError("--secrets cannot be used with --local, because secrets are not published", hint=hint)
+        option = "--secret-cache" if secrets is None else "--secrets"
+        raise errors.UsageError(f"{option} cannot be used with --local, because secrets are not published", hint=hint)
     if restarts is None:
         _run_once(source, variables, cache, words)
     settings = deferred.DeferredSettings(source, variables, cache, pathlib.Path(words[0]).name)

@@ -137,6 +137,8 @@ class Entry(msgspec.Struct, gc=False):
     """Whether `kv exec` has failed once in its first start, which may have nothing to do with the values."""
     host: program_hosts.Host | None = None
     replicas: replica_reports.ReplicaSet | None = None
+    token: str = ""
+    """For a client of the coordinator, the ID of its token."""
 
     @property
     def secrets(self) -> readers.SecretsInUse | None:
@@ -275,6 +277,11 @@ class Table:
     def get(self, key: Key) -> Entry | None:
         """Return the last report of a process, even if it has ended."""
         return self._by_account[key[0]].get(key) if key[0] in self._by_account else None
+
+    def note_token(self, key: Key, token: str) -> None:
+        """Record the token with which a client has sent its last report."""
+        if (entry := self.get(key)) is not None:
+            entry.token = token
 
     def end(self, key: Key, now: float) -> None:
         """Record that a process has ended without a last report."""
