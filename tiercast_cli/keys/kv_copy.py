@@ -1,8 +1,9 @@
 """Defines `tiercast kv import`, which writes the keys from the JSON lines of `kv export`.
 
-Each line is `{"key": ..., "value": ...}`. If the key or the value is not text, both are encoded as base64. An
-owned folder has a line of its own, with its schema and its sections. An import validates the whole file before it
-writes anything. An import overwrites a key only if the key has not changed since the user confirmed the import.
+Each line is `{"key": ..., "value": ...}`. If the key or the value is not text, both are encoded as base64. A line
+may also have the `types` of folders, which an export of 0.13.0 has as keys of their own. An owned folder has a line of
+its own, with its schema and its sections. An import validates the whole file before it writes anything. An import
+overwrites a key only if the key has not changed since the user confirmed the import.
 `kv_dumps` reads the formats of etcd and Consul.
 """
 
@@ -20,7 +21,7 @@ import msgspec
 
 from tiercast import errors
 from tiercast.api import kv as api_kv
-from tiercast.common import decoding, key_names, key_types, limits, redaction, wording
+from tiercast.common import decoding, key_names, key_secrets, key_types, limits, redaction, wording
 from tiercast.connection import api_client, key_requests
 from tiercast_cli.console import exits, options, session
 from tiercast_cli.console.output import key_lines, printing
@@ -44,6 +45,10 @@ class Line(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_default
     key: str
     value: str = ""
     encoding: Literal["", "base64"] = ""
+    types: dict[str, dict[str, str]] = {}
+    """See `key_lines.Types`."""
+    secrets: dict[str, dict[str, str]] = {}
+    """Likewise, the entries that are `secret`, or `plain` by choice."""
 
 
 class ImportEntry(msgspec.Struct, frozen=True):
@@ -174,10 +179,11 @@ def _parse_lines(text: str) -> kv_dumps.Dump:
     """Parse a file that `tiercast kv export` wrote. Raises `UsageError` with the number of the first invalid line."""
     dump = kv_dumps.Dump()
     without_value: list[bytes] = []
+    markers = _Markers()
     for number, line in enumerate(text.split("\n"), 1):
         if not line.strip():
             continue
-        if isinstance(pair := _parse_line(line, number), key_lines.Folder):
+        if isinstance(pair := _parse_line(line, number, markers), key_lines.Folder):
             _add_folder(dump, pair, number)
             continue
         key = _absolute_key(pair.key, number)
@@ -189,6 +195,7 @@ def _parse_lines(text: str) -> kv_dumps.Dump:
         if not pair.value and "value" not in msgspec.json.decode(line):
             without_value.append(pair.key)
     kv_dumps.reject_missing_values(without_value)
+    dump.values |= dict.fromkeys(markers.to_keys(), b"")
     return dump
 
 
@@ -201,7 +208,28 @@ def _add_folder(dump: kv_dumps.Dump, line: key_lines.Folder, number: int) -> Non
     dump.folders[folder] = msgspec.structs.replace(line, folder=folder)
 
 
-def _parse_line(line: str, number: int) -> ImportEntry | key_lines.Folder:
+class _Markers:
+    """Collects the `types` and the `secrets` of all lines."""
+
+    def __init__(self) -> None:
+        self._types, self._secrets = dict[str, key_types.Entries](), dict[str, key_types.Entries]()
+
+    def add(self, line: Line, number: int) -> None:
+        for collected, given in ((self._types, line.types), (self._secrets, line.secrets)):
+            for name, entries in given.items():
+                folder = name if name == key_names.ROOT else _absolute_key(name.encode(), number).decode()
+                try:
+                    collected.setdefault(folder.removesuffix("/") + "/", {}).update(key_lines.to_codes(entries))
+                except KeyError:
+                    raise errors.UsageError(f"line {number} of the file has an unknown type") from None
+
+    def to_keys(self) -> list[bytes]:
+        secrets = {folder + name: codes for folder, own in self._secrets.items() for name, codes in own.items()}
+        types = (one for folder, entries in self._types.items() for one in key_types.to_markers(folder, entries))
+        return [one.encode() for one in (*types, *key_secrets.to_markers(secrets))]
+
+
+def _parse_line(line: str, number: int, markers: _Markers) -> ImportEntry | key_lines.Folder:
     try:
         if '"folder"' in line and "folder" in msgspec.json.decode(line, type=dict[str, msgspec.Raw]):
             return msgspec.json.decode(line, type=key_lines.Folder)
@@ -224,6 +252,7 @@ def _parse_line(line: str, number: int) -> ImportEntry | key_lines.Folder:
         ) from None
     if len(value) > limits.STORE_VALUE_BYTES:
         raise errors.UsageError(f"the value on line {number} is too large (limit {limits.STORE_VALUE_BYTES} bytes)")
+    markers.add(one, number)
     return ImportEntry(key, value)
 
 

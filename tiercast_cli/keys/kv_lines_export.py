@@ -42,14 +42,16 @@ def export(
     folders, pages = ([], _read_pages(console, prefix)) if base else _read_with_folders(console, prefix)
     for folder in folders:
         console.raw(key_lines.format_folder(folder))
-    count, leased, markers = 0, 0, set[bytes]()
-    for page in pages:
-        lasting = [item for item in page.items if not item.lease]
+    count = leased = 0
+
+    def split(page: api_kv.Ranged) -> tuple[list[tuple[bytes, bytes]], Iterator[bytes]]:
+        nonlocal count, leased
+        lasting = [(key_requests.key_bytes(item), item.data) for item in page.items if not item.lease]
         count, leased = count + len(lasting), leased + len(page.items) - len(lasting)
-        console.raw(key_lines.format_items(lasting))
-        markers.update(map(key_requests.key_bytes, page.types or ()))
-    for marker in sorted(markers):
-        console.raw(key_lines.format_line(marker, b""))
+        return lasting, map(key_requests.key_bytes, () if base else page.types or ())
+
+    for text in key_lines.format_pages(map(split, pages)):
+        console.raw(text)
     skipped_note = f"; skipped {printing.count(leased, 'key')} attached to a lease" if leased else ""
     console.message(f"exported {key_lines.describe_count(count, len(folders))}{skipped_note}")
     if count and prefix.startswith("/") and not prefix.startswith(key_names.ROOT):

@@ -66,6 +66,7 @@ def print_structured(console: session.Session, pages: Pages, form: str) -> None:
     is_open = False
     for page, body in pages:
         fields = msgspec.json.decode(body, type=dict[str, Any])
+        fields.pop("types", None)  # the hidden keys
         position = list(fields).index("items")
         head = head or dict(list(fields.items())[:position])
         reporters |= {one.server: one for one in page.reporters or ()}

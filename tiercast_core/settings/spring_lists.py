@@ -9,7 +9,7 @@ from typing import Final
 
 import msgspec
 
-from tiercast.common import key_tree, key_types, wording
+from tiercast.common import key_secrets, key_tree, key_types, wording
 
 _SPRING_KEY: Final = re.compile(
     r"spring[./](?:activemq|ai|aop|application|autoconfigure|banner|batch|boot|cache|cloud|config|data|datasource"
@@ -39,11 +39,11 @@ def expand(
     texts: Mapping[str, str], secret_names: Container[str], *, keeps_names: bool
 ) -> Iterator[tuple[str, str, str]]:
     """Yield each key with the name and the text of each of its entries. A key that is no list is its only entry."""
-    types = key_types.Types(texts)
+    types, from_files = key_types.Types(texts), key_secrets.list_secrets(texts)
     for key, text in sorted(key_tree.drop_placeholders(texts).items()):
         is_dotted = keeps_names and "." in key
         name = key if is_dotted else _INDEX.sub(r"/\1", key)
-        if key in secret_names or types.type_of(key, text) != key_types.ARRAY:
+        if (key in secret_names and key not in from_files) or types.type_of(key, text) != key_types.ARRAY:
             yield key, name, text
         else:
             yield from ((key, *entry) for entry in _flatten(name, text.strip(), is_dotted=is_dotted))

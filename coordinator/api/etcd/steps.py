@@ -12,6 +12,7 @@ import msgspec
 
 from coordinator.api.etcd import forms, ranges, refusals, snapshot, spans
 from coordinator.store import commands, port
+from tiercast.common import key_names
 
 
 async def resolve(item: forms.Operation, view: snapshot.Snapshot) -> forms.Operation:
@@ -59,7 +60,10 @@ def fill_response(answer: Any, item: forms.Operation, responses: Iterator[port.R
     assert isinstance(deletion, port.Deleted)
     response.deleted = deletion.count
     for before in _items(own[0]) if own else ():
-        ranges.fill_key_value(response.prev_kvs.add(), before)
+        if before.value or not key_names.is_type_marker(before.key):
+            ranges.fill_key_value(response.prev_kvs.add(), before)
+        else:
+            response.deleted -= 1
     return response.header, deletion.count > 0
 
 

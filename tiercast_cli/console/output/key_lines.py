@@ -1,16 +1,21 @@
 """Defines the output of `tiercast kv export` and `tiercast backup export`."""
 
-from collections.abc import Iterable
+import bisect
+import itertools
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 import msgspec
 
 from tiercast import errors
-from tiercast.api import kv, site_values
+from tiercast.api import site_values
 from tiercast.common import key_names, wording
 from tiercast.connection import key_requests
+lazy from tiercast.common import key_secrets, key_types
 
-BASE_HELP: Final = "Leave out the schemas and the sections of owned folders."
+BASE_HELP: Final = (
+    "Print only keys and values, without the types of files and the schemas and sections of owned folders."
+)
 _ENCODER: Final = msgspec.json.Encoder()
 
 
@@ -45,19 +50,62 @@ def partial_folder_error(folder: str) -> errors.RefusedError:
     )
 
 
+type Types = dict[str, dict[str, str]]
+"""For each absolute folder, the names in the order of their file, each with its types, such as `null|string`."""
+
+
 class _Line(msgspec.Struct, gc=False, omit_defaults=True):
     key: str
     value: str
     encoding: str = ""
+    types: Types | None = None
+    secrets: Types | None = None
 
 
-def format_items(items: Iterable[kv.Item]) -> str:
-    """Return the lines for the items of a response."""
-    lines = [
-        _to_line(key_requests.key_bytes(item), item.data) if item.encoding else _Line(item.key, item.value)
-        for item in items
-    ]
-    return _ENCODER.encode_lines(lines).decode()
+def format_pages(pages: Iterable[tuple[Sequence[tuple[bytes, bytes]], Iterable[bytes]]]) -> Iterator[str]:
+    """Yield the lines for pages of keys and values, each of which comes with its markers. A marker has no line of its
+    own: what it says goes with the folder's first key on that page, or else with a neighbouring key.
+    """
+    last, pending = list[_Line](), list[bytes]()
+    for pairs, markers in pages:
+        pending += markers
+        if pairs:
+            lines = [_to_line(key, value) for key, value in pairs]
+            for field, folder, entries in _read_markers(pending):
+                index = bisect.bisect_left(pairs, (folder.encode(),))
+                _add_entries(lines[min(index, len(lines) - 1)], field, folder, entries)
+            yield _ENCODER.encode_lines([*last, *lines[:-1]]).decode()
+            last, pending = lines[-1:], []
+    for found in _read_markers(pending) if last else ():
+        _add_entries(last[0], *found)
+    yield _ENCODER.encode_lines(last).decode()
+
+
+def _add_entries(line: _Line, field: str, folder: str, entries: key_types.Entries) -> None:
+    names, types = _name_codes(), getattr(line, field) or {}
+    own = {name: "|".join(names[code] for code in codes if code in names) for name, codes in entries.items()}
+    types.setdefault(folder, {}).update(own)
+    setattr(line, field, types)
+
+
+def _read_markers(markers: Iterable[bytes]) -> Iterator[tuple[str, str, key_types.Entries]]:
+    """Yield the field of a line, the folder and the entries that markers amount to."""
+    names = [one.decode(errors="replace") for one in markers]
+    for folder, entries in key_types.by_folder(itertools.filterfalse(key_secrets.is_marker, names)).items():
+        yield "types", folder, entries
+    for name, codes in key_secrets.read(names).items():
+        folder, _, own = name.rpartition("/")
+        yield "secrets", f"{folder}/", {own: codes}
+
+
+def _name_codes() -> dict[str, str]:
+    return key_types.NAMES | {key_secrets.SECRET: "secret", key_secrets.PLAIN: "plain"}
+
+
+def to_codes(entries: Mapping[str, str]) -> key_types.Entries:
+    """Convert one folder of `Types`. Raises `KeyError` for an unknown type."""
+    codes = {name: code for code, name in _name_codes().items()}
+    return {name: "".join(codes[one] for one in names.split("|") if one) for name, names in entries.items()}
 
 
 def format_line(key: bytes, value: bytes) -> str:

@@ -43,10 +43,23 @@ def check_leftovers(plan: kv_changes.Plan, leftovers: Collection[kv.Item]) -> No
                 )
 
 
+def check_published(plan: kv_changes.Plan) -> None:
+    """Raise `MistakeError` if the plan writes sections that no site would get."""
+    for effect in plan.effects if plan.sections else ():
+        if not effect.is_published and any(one.action != "delete" for one in effect.sections):
+            folder = site_text.format_folder(effect.prefix)
+            raise MistakeError(
+                f"nothing was written, because {folder} is not published, so no site would get its own values",
+                hint=f"first run `tiercast kv configure {shlex.quote(folder)} --publish`, or list the folder under "
+                "`keys.publish` in the document",
+            )
+
+
 def check_effects(console: session.Session, plan: kv_changes.Plan) -> None:
-    """Raise `MistakeError` if the coordinator's check has found a new loss in the plan's sections, or new keys that a
-    role cannot take.
+    """Raise `MistakeError` if the coordinator's check has found new sections that no site gets, a new loss in the
+    plan's sections, or new keys that a role cannot take.
     """
+    check_published(plan)
     losing = [one for one in plan.effects if one.losses and plan.sections]
     if plan.is_empty or not (plan.unusable or losing):
         return

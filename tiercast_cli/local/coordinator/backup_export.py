@@ -1,5 +1,6 @@
 """The `tiercast backup export` command. It is not part of the CLI's package, because it reads the store's format."""
 
+import io
 import itertools
 import json
 import os
@@ -44,8 +45,10 @@ def export(file: pathlib.Path, prefix: str, passphrase_file: str | None, *, base
 
     folders = [] if base else list(_find_folders(read, start))
     items = [item for _key, item in stored.pairs(start, commands.prefix_end(start))]
-    lasting, is_terminal = [item for item in items if not item.lease], sys.stdout.isatty()
-    lines = (key_lines.format_line(item.key, item.value) for item in lasting)
+    markers = [item.key for item in items if not (base or item.value) and key_names.is_type_marker(item.key)]
+    items = [item for item in items if item.value or not key_names.is_type_marker(item.key)]
+    lasting, is_terminal = [(item.key, item.value) for item in items if not item.lease], sys.stdout.isatty()
+    lines = (line for text in key_lines.format_pages([(lasting, markers)]) for line in io.StringIO(text, newline="\n"))
     for line in itertools.chain(map(key_lines.format_folder, folders), lines):
         # A terminal would interpret the control characters outside ASCII.
         sys.stdout.buffer.write((json.dumps(json.loads(line)) + "\n" if is_terminal else line).encode())

@@ -168,6 +168,13 @@ def test_an_export_has_only_the_keys_of_users(tmp_path, archive):
     ]
 
 
+def test_an_export_has_the_types_of_a_folder_in_the_line_of_a_key(tmp_path):
+    data = to_archive({b"/kv/till/tax": b"19", b"/kv/till/.types-0-tax=s/": b""})
+    key = {"key": "/kv/till/tax", "value": "19"}
+    assert json.loads(export(tmp_path, data).stdout) == key | {"types": {"/kv/till/": {"tax": "string"}}}
+    assert json.loads(export(tmp_path, data, "--base").stdout) == key
+
+
 def test_an_export_has_the_schema_and_the_sections_of_a_whole_folder(tmp_path):
     sections = [{"selector": "site:b1", "values": {"tax": "7"}}]
     records = {b"/kv-schemas/till/": b"{}", b"/kv-sites/till/": json.dumps(sections).encode()}

@@ -92,6 +92,6 @@ async def test_a_part_of_a_folder_with_values_by_site_is_exported_only_on_reques
     await run_import(world, exported)
     refused = await world.tiercast("kv", "export", "till/ti")
     assert (refused.exit, refused.out, "--base" in refused.stderr) == (4, "", True)
-    for prefix, count in (("till/ti", 1), ("till/", 3)):  # the whole folder has a line for its types
+    for prefix, count in (("till/ti", 1), ("till/", 2)):
         lines = (await world.tiercast("kv", "export", prefix, "--base")).out.splitlines()
         assert [set(json.loads(line)) for line in lines] == [{"key", "value"}] * count

@@ -409,3 +409,15 @@ async def test_a_table_at_its_limit_withholds_only_that_folder_from_a_new_site(w
     await world.apply(world.served, site_world.document(COUNTRIES | {"b4": "fr"}))
     await conditions.eventually(lambda: any("(limit 10)" in one for one in problems(world)))
     assert (await world.at("b4"), await world.at("b4", b"/kv/flags/"), await world.at("b1")) == (None, {}, GERMAN)
+
+
+async def test_sections_are_rejected_in_a_folder_that_is_not_published_unless_they_are_stored(world):
+    sections = "site:b1: {tax: 7}\n"
+    await world.label(publish=("flags/",))
+    for words in ((), ("--dry-run",)):
+        done = await world.kv_apply("tax: 1\n", sections, *words, schema={})
+        assert (done.exit, "kv configure till/ --publish" in done.stderr) == (3, True), done
+    await world.label()
+    assert (await world.kv_apply("tax: 1\n", sections, schema={})).exit == 0
+    await world.label(publish=("flags/",))
+    assert [(await world.kv_apply("tax: 2\n", own)).exit for own in (sections, "{}")] == [0, 0]

@@ -10,8 +10,9 @@ import yaml
 
 from tests.support import history_world, staged_world
 from tiercast.api import base, kv, staged_changes
-from tiercast.common import key_names, key_shapes, key_types
+from tiercast.common import key_names, key_secrets, key_shapes, key_types
 from tiercast.settings import models
+from tiercast_cli.console.output import key_lines
 from tiercast_cli.keys.settings import kv_changes, kv_file, kv_schemas, kv_sites_file, kv_types
 from tiercast_core.settings import settings_variables
 
@@ -147,10 +148,49 @@ async def test_an_import_restores_the_types(world):
     assert to_json(await read(world)) == to_json(await read(world, "copy/")) == WHOLE
 
 
+async def test_an_export_has_one_line_for_each_key(world):
+    await apply(world, FILE)
+    names = [json.loads(line)["key"] for line in (await run(world, "export", "shop/", "--base")).splitlines()]
+    assert names == [f"/kv/shop/{name}" for name in await read(world) if not key_names.is_type_marker(name)]
+
+
+def test_types_are_exported_although_their_page_has_no_key():
+    first, second = (
+        one.encode() for folder in ("/kv/a/", "/kv/b/") for one in key_types.to_markers(folder, {"x": "zs"})
+    )
+    text = "".join(key_lines.format_pages([([], [first]), ([(b"/kv/a/x", b"1")], []), ([], [second])]))
+    assert json.loads(text)["types"] == {"/kv/a/": {"x": "null|string"}, "/kv/b/": {"x": "null|string"}}
+
+
+async def test_an_import_restores_which_entries_are_secrets(world):
+    await apply(world, FILE)
+    for marker in key_secrets.to_markers({"/kv/shop/pin": "sx", "/kv/shop/routes/default": "sp"}):
+        await world.put(marker, "")
+    lines = await run(world, "export", "shop/")
+    await run(world, "import", stdin=lines.replace("shop/", "copy/"))
+    assert (key_names.TYPE_MARKER in lines, await read(world, "copy/")) == (False, await read(world))
+
+
+async def test_an_export_in_which_the_types_are_keys_still_imports(world):
+    lines = '{"key":"/kv/shop/zip","value":"10115"}\n{"key":"/kv/shop/.types-0-zip=s/","value":""}\n'
+    await run(world, "import", stdin=lines)
+    assert to_json(await read(world)) == '{"zip":"10115"}'
+
+
+@pytest.mark.parametrize("types", [{"/kv/a/": {"x": "text"}}, {"/other/": {"x": "string"}}])
+async def test_an_import_rejects_invalid_types(world, types):
+    done = await world.tiercast("kv", "import", stdin=json.dumps({"key": "a/x", "value": "", "types": types}).encode())
+    assert (bool(done.exit), "line 1" in done.stderr, await read(world, "a/")) == (True, True, {})
+
+
 async def test_no_listing_shows_a_marker(world, tmp_path):
     await apply(world, FILE, "--schema", write_schema(tmp_path, {}))
-    for words in (("get", "shop/", "--prefix"), ("history", "shop/", "--prefix")):
+    listings = [("get", "shop/", "--prefix"), ("history", "shop/", "--prefix")]
+    listings += [(*words, "-o", "json") for words in listings]
+    for words in (*listings, ("export", "shop/"), ("export", "shop/", "--base")):
         assert key_names.TYPE_MARKER not in await run(world, *words)
+    for words in (("--dry-run",), ()):
+        assert key_names.TYPE_MARKER not in await apply(world, "zip: 10115\n", "-o", "json", *words)
     page = msgspec.json.decode(
         await run(world, "get", "shop/", "--prefix", "--limit", "1", "-o", "json"), type=kv.Ranged
     )
