@@ -36,7 +36,7 @@ from tiercast.api import base, kv, service_messages
 from tiercast.common import backoff
 from tiercast.connection import api_client, contexts, local_socket, taking
 from tiercast.connection.portable import agent, ownership, runtimes
-from tiercast.settings import callbacks, live, models, sources
+from tiercast.settings import callbacks, live, measured, models, sources
 
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
@@ -311,6 +311,7 @@ class Client:
         secret_cache: str | os.PathLike[str] | None = None,
         allow_empty: bool = False,
         allow_base: bool = False,
+        metrics: str | None = None,
     ) -> live.Settings[_T]:
         """The asyncio form of `tiercast.Client.settings`. `on_change` runs in the event loop, and may be `async`."""
         owner = self.blocking
@@ -318,7 +319,7 @@ class Client:
         source = sources.Store(lambda: owner._api, prefix, secrets, secret_cache, allow_empty=allow_empty)
         if allow_base:
             source.on_overrides = None
-        settings = live.Settings(owner, source, converter, cache)
+        settings = measured.create(owner, source, converter, cache, metrics)
         await settings.begin(_ASYNCIO, None if on_change is None else _in_running_loop(on_change))
         return settings
 
@@ -394,7 +395,7 @@ class Local:
     async def get(self, key: str) -> kv.Item | None:
         return next(iter((await self.read(key)).items), None)
 
-    async def settings(
+    async def settings(  # noqa: PLR0913 as in the blocking client
         self,
         prefix: str,
         model: type[_T],
@@ -403,10 +404,11 @@ class Local:
         on_change: Callable[[_T], object] | None = None,
         ignore_unknown: bool = False,
         allow_empty: bool = False,
+        metrics: str | None = None,
     ) -> live.Settings[_T]:
         """The asyncio form of `tiercast.Local.settings`. `on_change` runs in the event loop, and may be `async`."""
         settings = local.create_settings(
-            self.blocking, prefix, model, cache, ignore_unknown=ignore_unknown, allow_empty=allow_empty
+            self.blocking, prefix, model, cache, metrics, ignore_unknown=ignore_unknown, allow_empty=allow_empty
         )
         await settings.begin(_ASYNCIO, None if on_change is None else _in_running_loop(on_change))
         return settings

@@ -10,7 +10,7 @@ from tiercast import entries, leases, operations, outcome, registrations, transa
 from tiercast.api import base, kv, service_messages
 from tiercast.connection import known_addresses, selection
 from tiercast.connection.portable import closable, runtimes
-from tiercast.settings import live, models, reports, sources
+from tiercast.settings import live, measured, models, reports, sources
 
 Changes = operations.Changes
 _M = TypeVar("_M")
@@ -147,6 +147,7 @@ class Client:
         secret_cache: str | os.PathLike[str] | None = None,
         allow_empty: bool = False,
         allow_base: bool = False,
+        metrics: str | None = None,
     ) -> live.Settings[_M]:
         """Read a folder of keys as a dataclass, a msgspec struct or a pydantic model, and keep the result's `current`
         up to date. After an invalid change and during an outage, `current` keeps the last valid settings.
@@ -158,12 +159,15 @@ class Client:
         unencrypted and together with the keys. With `ignore_unknown`, a model that forbids unknown fields does not get
         the keys for which it has no field. A folder without keys is invalid, except with `allow_empty` or on a
         development server. Without `allow_base`, the call raises `UsageError` if this server's site has its own values.
+
+        `metrics` is the URL of the program's own Prometheus metrics. Settings that make its requests fail or slow down
+        are then rejected.
         """
         converter = models.Model(model, ignore_unknown=ignore_unknown, has_secrets=secrets is not None)
         source = sources.Store(lambda: self._api, prefix, secrets, secret_cache, allow_empty=allow_empty)
         if allow_base:
             source.on_overrides = None
-        settings = live.Settings(self, source, converter, cache)
+        settings = measured.create(self, source, converter, cache, metrics)
         runtimes.run(settings.begin(runtimes.BLOCKING, on_change))
         return settings
 

@@ -13,7 +13,7 @@ from tiercast import items, transactions
 from tiercast.api import kv, service_messages
 from tiercast.connection import local_socket
 from tiercast.connection.portable import agent, closable, runtimes
-from tiercast.settings import cache_file, live, models, sources
+from tiercast.settings import cache_file, live, measured, models, sources
 
 _M = TypeVar("_M")
 
@@ -60,7 +60,7 @@ class Local:
 
         return closable.Watch(self, follow)
 
-    def settings(
+    def settings(  # noqa: PLR0913 the options are keywords
         self,
         prefix: str,
         model: type[_M],
@@ -69,13 +69,16 @@ class Local:
         on_change: Callable[[_M], object] | None = None,
         ignore_unknown: bool = False,
         allow_empty: bool = False,
+        metrics: str | None = None,
     ) -> live.Settings[_M]:
         """Like `Client.settings`, for a folder of published keys. Raises `UsageError` unless the whole folder is
         published to this server, and `NotAllowedError` unless the program's user may read all of it.
 
         In a role's main command, the program needs no `cache` to start with its last valid settings.
         """
-        settings = create_settings(self, prefix, model, cache, ignore_unknown=ignore_unknown, allow_empty=allow_empty)
+        settings = create_settings(
+            self, prefix, model, cache, metrics, ignore_unknown=ignore_unknown, allow_empty=allow_empty
+        )
         runtimes.run(settings.begin(runtimes.BLOCKING, on_change))
         return settings
 
@@ -134,11 +137,12 @@ class Local:
         return runtimes.run(view(runtimes.BLOCKING, self.path, document=document))
 
 
-def create_settings(
+def create_settings(  # noqa: PLR0913 those of `Local.settings`
     client: Local,
     prefix: str,
     model: type[_M],
     cache: str | os.PathLike[str] | None,
+    metrics: str | None,
     *,
     ignore_unknown: bool,
     allow_empty: bool,
@@ -147,8 +151,8 @@ def create_settings(
     source = sources.Published(client.path, prefix, f"{model.__module__}.{model.__qualname__}", allow_empty=allow_empty)
     if cache is None and (folder := os.environ.get(cache_file.FOLDER_VARIABLE)):
         kept = pathlib.Path(folder, f"{cache_file.file_name(source.reader)}.json")
-        return live.Settings(client, source, converter, kept, caches_for_outages=False)
-    return live.Settings(client, source, converter, cache)
+        return measured.create(client, source, converter, kept, metrics, caches_for_outages=False)
+    return measured.create(client, source, converter, cache, metrics)
 
 
 async def read(runtime: runtimes.Runtime, path: str, key: str, *, prefix: bool) -> kv.LocalKeys:

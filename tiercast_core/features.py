@@ -78,7 +78,10 @@ def behaviour(since: int, description: str, readers: AffectedComponents = Affect
 
 FOLDER_SECRETS: Final = behaviour(15, "a secret in the settings of a role", AffectedComponents.WORKER)
 
-IN_DOCUMENTS: Final[tuple[Feature, ...]] = ()
+IN_DOCUMENTS: Final[tuple[Feature, ...]] = (
+    *parameters(15, "process", "metrics"),
+    *parameters(15, "job", "metrics"),  # a job rejects it, but its type inherits the field
+)
 """The rows of `keys` and `parameters`."""
 
 IN_SOURCES: Final[tuple[Feature, ...]] = ()

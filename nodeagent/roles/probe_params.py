@@ -1,4 +1,4 @@
-"""The parameters of the readiness and health probes of a `process` role. This module is cheap to import."""
+"""The parameters of the probes and metrics of a `process` role. This module is cheap to import."""
 
 import ipaddress
 import os
@@ -92,6 +92,24 @@ class Ready(role.Params, frozen=True, forbid_unknown_fields=True, kw_only=True):
     def port(self) -> int | None:
         """The port that is probed, if any."""
         return self.http.port if self.http is not None else self.tcp
+
+
+class Metrics(role.Params, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """Where a program serves its Prometheus metrics over HTTP."""
+
+    port: Port
+    path: Annotated[
+        str, msgspec.Meta(pattern=r"^/[!-~]*$(?!\n)", max_length=2000, examples=["/actuator/prometheus"])
+    ] = "/metrics"
+    address: Annotated[str, msgspec.Meta(examples=["127.0.0.1"])] | None = None
+    """The IP address of this server. The default is that of a probe of the same port, or else the role's address."""
+
+    def __post_init__(self) -> None:
+        """Raise `ValueError` if the address is invalid."""
+        if self.address is not None and _ip_address(self.address) is None:
+            raise ValueError(
+                f"the address of metrics must be an IP address such as 127.0.0.1, but it is {self.address[:60]!r}"
+            )
 
 
 _QUICK_DEFAULT, _DEFAULT = Ready(after="1s"), Ready(after="10s")

@@ -166,6 +166,8 @@ class ProcessRole:
             self._activity.detach()  # its lease is no longer renewed and would stop the program
             self._activity = None
         self._watch.handle(readiness.Reconfigured(new))
+        if self._settings is not None:
+            self._settings.on_reconfigured()
         return role.AppliedHot()
 
     async def wait_for_dependents(self) -> None:

@@ -392,6 +392,13 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
             "them stays ready. They do unless it is `false`."
         ),
     ] = None
+    metrics: Annotated[
+        probe_params.Metrics | None,
+        _description(
+            "Where the program serves its Prometheus metrics, such as `{port: 8080}`. A change of `settings` is then "
+            "rejected if it makes requests fail or slows them down."
+        ),
+    ] = None
 
     @property
     def restart_policy(self) -> str:
@@ -471,7 +478,7 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
 
     def _check_settings(self) -> None:
         if (folder := self.settings) is None:
-            for given in ("settings_turns", "settings_json", "settings_keep_names"):
+            for given in ("settings_turns", "settings_json", "settings_keep_names", "metrics"):
                 if getattr(self, given):
                     raise ValueError(f"{given} requires settings, which names the folder")
             return
@@ -526,7 +533,7 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
 
 QUIET = (
     *("check", "applied", "health", "start_timeout", "post_stop", "start_after", "drift", "restart_when"),
-    "settings_turns",
+    *("settings_turns", "metrics"),
     *("standby", "synced", "promote", "position", "standby_on", "lease", "voters", "data_directory"),
     *("identity", "group_identity"),  # the role host restarts a role that gets other data
 )

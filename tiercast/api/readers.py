@@ -4,7 +4,7 @@ from typing import Annotated, Literal
 
 import msgspec
 
-from tiercast.api import site_values, staged_changes
+from tiercast.api import request_metrics, site_values, staged_changes
 from tiercast.common import decoding, limits
 
 REPORT_S = 20.0  # between the reports of a program whose settings do not change
@@ -58,6 +58,8 @@ class Turn(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True
     """Whether the program has failed with the newest values, and has neither rejected nor proved them since."""
     has_rejected: bool = False
     """Whether the program itself has tried and rejected the newest values."""
+    is_worse: bool = False
+    """Whether its metrics are the cause of that rejection."""
     is_starting: bool = False
     """Whether the program has been started, and has not been ready since."""
     command: _Name = ""
@@ -115,6 +117,7 @@ class Ack(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True,
     """Whether the program is restarted for each change, and can still reject the change within a minute."""
     ready_timeout_s: _Seconds = 0.0
     """How long the program may take to become ready. It is sent only while the latest keys are not confirmed."""
+    metrics: request_metrics.Summary | None = None
     turn: Turn | None = None
     staged: int = 0
     """If the program takes its settings while it runs, the revision of a staged change for which it asks for a turn."""
@@ -127,6 +130,11 @@ class Ack(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True,
     """
     end: _Name = ""
     """In the last report, `finished` or `stopped` if the process ends in an orderly way."""
+
+    def for_previous_release(self) -> "Ack":
+        """Leave out the fields that release 0.13.0 rejects."""
+        turn = self.turn and msgspec.structs.replace(self.turn, is_worse=False)
+        return msgspec.structs.replace(self, end="", metrics=None, turn=turn)
 
     @property
     def awaits_turn(self) -> bool:
@@ -200,6 +208,8 @@ class Reader(msgspec.Struct, frozen=True, kw_only=True):
     """What is known about the cause of each of these failures, such as an exit code or the type of an exception."""
     replaced_ago_s: tuple[float, ...] = ()
     """The times since the program has last replaced processes on this host without failing, as for recycled workers."""
+    metrics: request_metrics.Summary | msgspec.UnsetType = msgspec.UNSET
+    """What the program's own metrics show, if they are read."""
     is_unobserved: bool = False
     """Whether only further reports can show that the process still runs, because neither its connection nor a server
     agent would notice its end.

@@ -147,4 +147,6 @@ def _format_share(share: float) -> str:
 
 
 def _format_time(duration_s: float) -> str:
+    if duration_s < 0.001:
+        return "less than 1 ms"
     return f"{duration_s:.1f} s" if duration_s >= 1 else f"{1000 * duration_s:.0f} ms"

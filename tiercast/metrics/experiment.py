@@ -13,6 +13,7 @@ Invariants:
 
 import enum
 import math
+from collections.abc import Iterator
 
 from tiercast.api import request_metrics
 from tiercast.common import limits
@@ -182,3 +183,23 @@ class Experiment:
         assert self._run is not None
         self.on_change()
         self._caveat, self._history = caveat, [] if self._run.was_reset else list(self._run.intervals)
+
+
+class Warnings:
+    """Finds the lines for a program's log."""
+
+    def __init__(self) -> None:
+        self._phase, self._unknown = Phase.STEADY, ""
+
+    def find_new(self, experiment: Experiment) -> Iterator[str]:
+        """Yield what has changed since the last call. Call this after each reading."""
+        previous, self._phase = self._phase, experiment.phase
+        if experiment.phase is not previous:
+            if experiment.wants_old:
+                again = " again" * experiment.is_rejected
+                yield f"returning to the earlier settings{again}, because {experiment.figures}"
+            elif experiment.phase is Phase.SECOND:
+                yield "trying the latest settings again"
+        if (unknown := experiment.summarize().unknown) not in {"", self._unknown}:
+            self._unknown = unknown
+            yield f"the metrics are not known: {unknown}"

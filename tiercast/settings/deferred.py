@@ -9,7 +9,7 @@ import threading
 from typing import TypeVar
 
 from tiercast import errors
-from tiercast.api import readers
+from tiercast.api import readers, request_metrics
 from tiercast.connection.portable import runtimes
 from tiercast.settings import base_reads, caches, live, models, reports, sources
 
@@ -38,6 +38,8 @@ class DeferredSettings(live.Settings[_M]):
         self._earlier_revision = 0
         self.ready_timeout_s = 0.0
         """How long the program may take to become ready with new settings, if that is limited."""
+        self.metrics: request_metrics.Summary | None = None
+        """It is sent with the next change of the report."""
         self.wakeup = threading.Event()
         """Set when `latest` has changed. The owner clears it."""
 
@@ -168,7 +170,7 @@ class DeferredSettings(live.Settings[_M]):
                 status = rejected._replace(secrets=status.secrets) if self._is_rotating else rejected
             elif self._confirmed is not new:
                 status = status._replace(postponed=self._postponed, ready_timeout_s=self.ready_timeout_s)
-            self._in_use = status._replace(restarts=True)
+            self._in_use = status._replace(restarts=True, metrics=self.metrics)
 
 
 def _are_equal(one: live.Converted[_M] | None, other: live.Converted[_M] | None) -> bool:

@@ -22,7 +22,7 @@ from typing import NamedTuple
 import msgspec
 
 from tiercast import direct, direct_requests, errors, transport, watches
-from tiercast.api import readers
+from tiercast.api import readers, request_metrics
 from tiercast.common import backoff, limits, redaction, wording
 from tiercast.connection import api_client, local_socket
 from tiercast.connection.portable import agent, ownership, runtimes, threads
@@ -63,6 +63,7 @@ class Status(NamedTuple):
     ready_timeout_s: float = 0.0
     staged: int = 0
     has_waited: bool = False
+    metrics: request_metrics.Summary | None = None
 
 
 class Reporter:
@@ -107,7 +108,8 @@ class Reporter:
         a thread that waits for the watch notices if the connection fails, so a periodic report requires one.
         """
         stream = self.watch and self.watch.active_stream()
-        needs_response = self.needs_response or self._get_status().staged
+        status = self._get_status()
+        needs_response = self.needs_response or status.staged or status.metrics  # release 0.13.0 rejects `metrics`
         if self._failures or needs_response or not stream or (is_periodic and stream[1].wake is None):
             return False
         body = msgspec.json.encode(self._next_ack())
@@ -156,6 +158,7 @@ class Reporter:
             reason=_fit(status.reason), postponed=_fit(status.postponed), callback_error=_fit(status.callback_error),
             secrets=status.secrets, restarts=status.restarts, ready_timeout_s=status.ready_timeout_s,
             staged=status.staged, has_waited=status.has_waited, overridden=self.overridden, end=end,
+            metrics=status.metrics,
         )  # fmt: skip
 
     def _run(self) -> None:
@@ -200,9 +203,9 @@ def post_ack(api: transport.Transport, ack: readers.Ack) -> readers.Acked:
     try:
         acked = api.once(readers.ATTEMPT_S).call(ask).as_(readers.Acked)
     except errors.TiercastError as error:
-        if not ack.end or api_client.code_of(error) != errors.UsageError.code:
+        if ack.for_previous_release() == ack or api_client.code_of(error) != errors.UsageError.code:
             raise
-        return post_ack(api, msgspec.structs.replace(ack, end=""))  # release 0.13.0 rejects the field
+        return post_ack(api, ack.for_previous_release())
     if acked.warning:
         _warn_once(acked.warning)
     # The first report may overtake the direct connection, whose end is all that shows a worker's exit by a signal.
@@ -233,8 +236,8 @@ class AgentReports:
             except errors.TiercastError as error:
                 if transport.is_temporary(error):
                     raise
-                if ack.end and isinstance(error, errors.UsageError):  # release 0.13.0 rejects the field
-                    return self.send(msgspec.structs.replace(ack, end=""))
+                if ack.for_previous_release() != ack and isinstance(error, errors.UsageError):
+                    return self.send(ack.for_previous_release())
                 _LOG.debug("cannot report the settings in %s: %s", ack.prefix, error.message)
                 if not isinstance(error, errors.NotAllowedError):
                     break

@@ -46,6 +46,12 @@ lazy from tiercast_cli.keys.render import renderer, sources
     callback=options.not_empty,
     help="With --watch, report on this folder instead of those that the templates read.",
 )
+@click.option(
+    "--metrics",
+    metavar="URL",
+    help="With --watch, read the program's Prometheus metrics here, and reject keys that make its requests fail or "
+    "slow down.",
+)
 @kv_published.base_option
 @kv_published.local_options
 @options.system
@@ -58,6 +64,7 @@ def render(  # noqa: PLR0913 one for each option
     key_prefix: str | None,
     *,
     acknowledge: str | None,
+    metrics: str | None,
     watch: bool,
     strict: bool,
     base: bool,
@@ -74,8 +81,9 @@ def render(  # noqa: PLR0913 one for each option
     confirms or rejects the settings in the folders that it reads, so a write that breaks FILE fails.
     """
     console, templates, files = session.current(), (template, *more[::2]), (file, *more[1::2])
-    if not watch and (settle is not None or acknowledge):
-        raise errors.UsageError(f"{'--acknowledge' if acknowledge else '--settle'} requires --watch")
+    for option, value in (("--acknowledge", acknowledge), ("--settle", settle), ("--metrics", metrics)):
+        if value is not None and not watch:
+            raise errors.UsageError(f"{option} requires --watch")
     if len(templates) != len(files):
         raise errors.UsageError(f"the template {templates[-1]} has no FILE", hint="write -- before a command")
     if unusable := [str(path) for path in files if path.name in {"", ".."}]:
@@ -86,7 +94,8 @@ def render(  # noqa: PLR0913 one for each option
     prefix = _absolute_folder("--key-prefix", key_prefix or key_names.ROOT)
     folder = _absolute_folder("--acknowledge", acknowledge) if acknowledge else ""
     source = sources.Coordinator(console, wants_base=base) if socket is None else sources.Local(console, socket)
-    job = renderer.Renderer(console, source, renderer.Options(pairs, kv_programs.program(), prefix, strict, folder))
+    chosen = renderer.Options(pairs, kv_programs.program(), prefix, strict, folder, metrics)
+    job = renderer.Renderer(console, source, chosen)
     try:
         with kv_programs.exit_on_signals():
             if watch:

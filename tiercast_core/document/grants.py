@@ -172,6 +172,7 @@ PARAMETERS: Mapping[str, Any] = {
     "parameters": {ANY_NAME: _allow_all("default environment")},
     "ready": _PROBE,
     "health": _PROBE,
+    "metrics": _allow_all("port path address"),
     "stop": _allow_all("signal timeout scope delay"),
     "restart_when": _allow_all("exec give_up references"),
     "limits": _allow_all("open_files memory cpu"),

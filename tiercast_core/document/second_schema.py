@@ -18,7 +18,7 @@ PARAMETERS: Mapping[str, tuple[str, ...]] = {
     ),
     references.PROCESS: (
         *("keys", "artifacts", "secrets", "restart_when"),
-        *("settings", "settings_json", "settings_keep_names", "settings_turns"),
+        *("settings", "settings_json", "settings_keep_names", "settings_turns", "metrics"),
     ),
 }
 """The role parameters that require `tiercast/2`, by role type. The compiler fills in their variables and

@@ -85,13 +85,14 @@ class TurnTaker[V: Values]:
             is_trying=running == wanted and fallback.can_fall_back,
             is_suspect=fallback.is_undecided,
             has_rejected=bool(fallback.rejection),
+            is_worse=fallback.experiment.is_rejected,
         )
 
     def ask(self, now: float, *, is_down: bool) -> readers.TurnDecision:
         """Ask for a turn, or take the one that has been granted. After a grant, the owner must restart the program.
         A program that does not work needs no turn.
         """
-        if is_down or not self._fallback.is_ready:
+        if is_down or self._fallback.must_leave or not self._fallback.is_ready:
             self.withdraw()
             return readers.TurnDecision(is_granted=True)
         if (decision := self.decision) is None:

@@ -10,7 +10,7 @@ import statistics
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from coordinator.keyspace.stages import observations, record, selection
+from coordinator.keyspace.stages import metric_vetoes, observations, record, selection
 from tiercast.api import readers, staged_changes
 from tiercast_core import role
 from tiercast_core.propagation.keys import program_hosts
@@ -59,6 +59,11 @@ class Baseline(NamedTuple):
     has_working_program: bool
     """Whether any program that reads the changed values works with the previous ones, or is about to."""
     has_failing_program: bool
+    ranks: Mapping[str, int]
+    """The result of `metric_vetoes.rank_sites`."""
+
+    def rank(self, site: str) -> int:
+        return self.ranks.get(site, metric_vetoes.UNKNOWN_RANK)
 
     def sites(self, *conditions: Condition) -> set[str]:
         return {site for site, one in self.conditions.items() if one in conditions}
@@ -124,6 +129,7 @@ def take(
         {one.site for one in (*waiting, *recovering) if not one.postponed} - set(seen.offline_sites),
         bool(waiting or witnesses.keys() - unconfirmed.keys()),
         any(one.state in _FAILING for one in concerned),
+        metric_vetoes.rank_sites(concerned),
     )
 
 

@@ -98,6 +98,10 @@ def is_job(one: readers.Reader) -> bool:
     return bool(one.role and not one.role_health)
 
 
+def find_uptime_s(one: readers.Reader) -> float:
+    return (one.ready_s or 0.0) if one.role else one.running_s
+
+
 def format_name(one: readers.Reader) -> str:
     return wording.escape_line_breaks((one.role or one.program or "a program")[:NAME_CHARACTERS])
 

@@ -12,7 +12,7 @@ Invariants:
 import collections
 import functools
 import math
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from coordinator.keyspace.sites import evaluation, sections
@@ -62,19 +62,22 @@ def find_differences(
     return found
 
 
-def choose(
+def choose(  # noqa: PLR0913 the last three only refine the choice
     selectors: Sequence[str],
     matches: Mapping[str, Collection[str]],
     differences: Differences,
     ready: Collection[str],
     impaired: Collection[str] = (),
     labels: Mapping[str, Collection[str]] | None = None,
+    *,
+    rank: Callable[[str], int] = lambda _: 0,
 ) -> tuple[staged_changes.Stage, ...]:
     """Return the stages, of which the last has all other sites that change. `matches` has the named selectors of every
     site that gets the folder. A stage takes `impaired` sites only if it has no `ready` one, so that a broken program
-    holds up no change that another site can try. Raises `UsageError` if a selector matches no site.
+    holds up no change that another site can try. Sites with a lower `rank` go first. Raises `UsageError` if a selector
+    matches no site.
     """
-    left = dict.fromkeys(sorted(differences.keys() & ready or differences.keys() & impaired))
+    left = dict.fromkeys(sorted(sorted(differences.keys() & ready or differences.keys() & impaired), key=rank))
     stages: list[staged_changes.Stage] = []
     taken: set[str] = set()
     for selector in (one for one in selectors if one != rollout_settings.REST):

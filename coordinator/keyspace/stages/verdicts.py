@@ -22,7 +22,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from coordinator.keyspace.stages import baselines, observations, record
+from coordinator.keyspace.stages import baselines, metric_vetoes, observations, record
 from tiercast.api import readers
 from tiercast.common import durations, limits, wording
 from tiercast_core import role
@@ -66,6 +66,7 @@ class Status(enum.Enum):
     STOPPED = "{} (shut down)"
     FROZEN = "{} (frozen)"
     SUSPECT = "a stable run of {} after a failure"
+    COMPARING = "the comparison of the old and the new values by {}, whose metrics were worse"
     MISSING = "a report from {}"
     UNREADY = "the readiness of {}"
     UNANSWERED = "an answer from {}"
@@ -129,19 +130,23 @@ class StageEvaluator:
 
     def find_veto(self, seen: observations.Observation, now: float) -> Verdict | None:
         """Return why the change must go back. Unlike `observe`, this needs only a part of the programs."""
-        return self._find_veto(self._take_in(seen, now), now)
+        return self._find_veto(self._take_in(seen, metric_vetoes.find_rejections(seen.programs), now), now)
 
-    def _take_in(self, seen: observations.Observation, now: float) -> _Programs:
-        programs = self._group(seen)
+    def _take_in(self, seen: observations.Observation, left_out: set[readers.Reader], now: float) -> _Programs:
+        kept = [one for one in seen.programs if one not in left_out] if left_out else seen.programs
+        programs = self._group(seen._replace(programs=kept))
         failing = (one for own in programs.values() for one in own if self._find_failures(one, now))
         self._crashing -= set(map(seen.identify_program, failing))
         return programs
 
     def observe(self, seen: observations.Observation, now: float) -> Verdict:
-        programs, self.due_at = self._take_in(seen, now), self._began_at + self._stage_s
+        reached = [one for one in seen.programs if one.site in self._delivered_at]
+        lone = metric_vetoes.find_lone_rejections(self._change, reached)
+        programs, self.due_at = self._take_in(seen, lone, now), self._began_at + self._stage_s
         roles = {observations.digest(server, one.identity) for (server, _), one in seen.roles.items()}
         removed = self._roles - roles - programs.keys()
         self._add_successors({one.site for one in self._witnesses if one.digest in removed}, programs)
+        removed |= set(map(seen.identify_program, lone)) - programs.keys()
         if veto := self._find_veto(programs, now):
             return veto
         if not seen.lacks_clients:
@@ -336,7 +341,7 @@ class StageEvaluator:
             return True
         if one.state not in observations.REPORTING:
             return best is Status.MISSING
-        return witness.digest not in self._restless and _find_uptime_s(one) < needed_s
+        return witness.digest not in self._restless and observations.find_uptime_s(one) < needed_s
 
     def _evaluate_process(self, one: readers.Reader, seen: observations.Observation, now: float) -> Status:
         if obstacle := _find_obstacle(one):
@@ -345,7 +350,7 @@ class StageEvaluator:
         key = seen.identify_program(one) if one.role else _identify(one)
         accepted_s = seen.requested_at - unseen_s - self._accepted_at.setdefault(key, now - unseen_s)
         after_restart_s = max(self._stage_s, self._change.probation_s)
-        up_s = _find_uptime_s(one)
+        up_s = observations.find_uptime_s(one)
         if up_s < seen.requested_at - self._delivered_at[one.site] and up_s - unseen_s < after_restart_s:
             self.due_at = max(self.due_at, now + after_restart_s - up_s)
             return Status.RESTARTED
@@ -361,6 +366,8 @@ class StageEvaluator:
             own = programs.get(witness.digest, [])
             if status is Status.SUSPECT:
                 self._extensions_s[status] = max(SUSPECT_S, self._change.stage_s) + limits.PROBATION_S
+            elif status is Status.COMPARING:
+                self._extensions_s[status] = GRACE_S
             elif status is Status.RESTLESS and not self._is_last:
                 self._extensions_s[status] = baselines.REPEAT_S - GRACE_S  # its next run may begin this late
             elif status is Status.POSTPONED:
@@ -410,7 +417,8 @@ class StageEvaluator:
         """Decide about a stage that waits for no witness."""
         own = (one for one in statuses if self._is_last or one.site in self._own_sites)
         passed = [one for one in own if statuses[one] is Status.PASSED]
-        if not self._is_last and (unproven := self._own_sites - {one.site for one in passed}):
+        lone_sites = {one.site for one in seen.programs if metric_vetoes.is_worse(one)}
+        if not self._is_last and (unproven := self._own_sites - lone_sites - {one.site for one in passed}):
             text = f"a program at {wording.listing(sorted(unproven))}"
             return Verdict(Kind.TIME_OUT, f"timed out waiting for {text}") if is_late else Verdict(Kind.WAIT, text)
         if self._is_last and not is_late and (lacking := [*seen.incomplete, *["clients"] * seen.lacks_clients]):
@@ -420,10 +428,14 @@ class StageEvaluator:
             return Verdict(Kind.WAIT, Status.ACCEPTED.value)
         passed = [one for one in passed if not all(map(self._ignores_change, programs[one.digest]))]
         summary, notes = self._summarise(passed, statuses, seen), self._name_gaps(statuses, programs, seen, now)
+        if not self._is_last:
+            summary += metric_vetoes.describe_stage(one for one in seen.programs if one.site in self._own_sites)
+        notes += tuple(metric_vetoes.name_gaps(one for one in seen.programs if one.site in self._delivered_at))
         unfrozen = [one for one in seen.programs if one.site not in seen.frozen]
         processes = (one for key in sorted(programs) for one in programs[key])
         if self._is_last and (late := _find_rejection(unfrozen) or self._find_second_failure(processes, now)):
-            return late._replace(kind=Kind.STAY, notes=(summary, *notes) if passed else notes)
+            cause = () if lone_sites else ("no failing program had confirmed the previous values",)
+            return late._replace(kind=Kind.STAY, notes=(*cause, *[summary] * bool(passed), *notes))
         return Verdict(Kind.PASS, summary, notes=notes)
 
     def _ignores_change(self, one: readers.Reader) -> bool:
@@ -453,7 +465,8 @@ class StageEvaluator:
         def name(*wanted: Status) -> list[str]:
             return [_list([one], programs) for one in statuses if statuses[one] in wanted]
 
-        failed = [one for one in seen.programs if one.state in observations.REJECTIONS]
+        lone = metric_vetoes.find_rejections(seen.programs)
+        failed = [one for one in seen.programs if one.state in observations.REJECTIONS and one not in lone]
         ignored = sorted({observations.describe(one) for one in failed if not self._is_last or one.site in seen.frozen})
         gaps = {"ignored the rejection by {}, which had not confirmed the previous values": ignored}
         gaps["a variable overrides a changed key, so the change has no effect there: {}"] = sorted(
@@ -471,7 +484,7 @@ class StageEvaluator:
                 "frozen, so not awaited: {}": sorted(sites.intersection(seen.frozen)),
                 "invalid, and keeping their old values: {}": sorted(seen.invalid_sites),
                 "no program has confirmed at {}": sorted(quiet),
-                "no confirmation from {}": name(Status.MISSING, *unproven),
+                "no confirmation from {}": name(Status.MISSING, Status.COMPARING, *unproven),
                 "still running with the old values, because the restart is postponed: {}": name(Status.POSTPONED),
                 "failed once near the end of the stage, and not awaited: {}": name(Status.SUSPECT),
                 "no long run was awaited from {}, because of regular restarts": name(Status.RESTLESS),
@@ -496,14 +509,12 @@ def _identify(one: readers.Reader) -> object:
     return one.server, one.account, one.host, one.prefix, one.pid, one.role or one.program
 
 
-def _find_uptime_s(one: readers.Reader) -> float:
-    return (one.ready_s or 0.0) if one.role else one.running_s
-
-
 def _find_obstacle(one: readers.Reader) -> Status | None:
     """Return what keeps a process from running with the change."""
     if one.state in observations.REJECTIONS:
         return Status.REJECTING
+    if metric_vetoes.is_suspect(one):
+        return Status.COMPARING
     if one.state == readers.WAITING and (one.awaits_turn or one.postponed):
         return Status.QUEUED if one.awaits_turn else Status.POSTPONED
     if one.state == readers.DOWN or (one.role and one.ready_s is None):

@@ -1,6 +1,7 @@
 """Asks the programs whether they read a change of keys and can try it, and plans the stages of that change."""
 
 import collections
+import functools
 from collections.abc import Collection, Mapping, Sequence
 from typing import Final, NamedTuple
 
@@ -158,9 +159,8 @@ class Planner:
             qualified = impaired = differences.keys() & baseline.settling
         sites = {} if options.has_own_stages else site_changes.audience(self._ctx, self._folder).sites
         labels = {str(name): site.labels for name, site in sites.items()}
-        stages = await anyio.to_thread.run_sync(
-            selection.choose, selectors, matches, differences, ready, impaired, labels
-        )
+        choose = functools.partial(selection.choose, rank=baseline.rank)
+        stages = await anyio.to_thread.run_sync(choose, selectors, matches, differences, ready, impaired, labels)
         first = stages[0]
         for selector, text in self._find_absent_pilots(stages, conditions).items():
             replacement = f"{wording.listing(first.added)} will try it instead"

@@ -15,7 +15,7 @@ TIMEOUT_MAX_S = 30 * 24 * 3600.0
 RETRIES_MAX = 100
 SERVICE_ONLY = (
     *("reload", "applied", "ready", "health", "restart", "restart_when", "drift"),
-    *("settings", "settings_json", "settings_keep_names", "settings_turns"),
+    *("settings", "settings_json", "settings_keep_names", "settings_turns", "metrics"),
     *("standby", "synced", "promote", "standby_on", "lease", "voters", "data_directory"),
 )
 """The parameters of `process` that only make sense for a program that keeps running."""

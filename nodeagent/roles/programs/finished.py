@@ -20,6 +20,7 @@ _HASHED_IF_SET = (
     *("ready.done", "stop.scope", "ready.address", "health.address", "sandbox", "position", "voters"),
     *("data_directory", "identity", "group_identity", "restart_when", "restart_when.references", "secrets"),
     *("secrets.*.generate", "artifacts", "keys", "settings", "settings_json", "settings_keep_names", "settings_turns"),
+    "metrics",
 )
 """The parameters that a stored digest includes only if they are set. Add every new parameter, and keep the order.
 Otherwise an upgrade of Tiercast runs every finished program again.

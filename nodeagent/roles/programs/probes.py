@@ -19,12 +19,14 @@ SWITCHING_PROTOCOLS = 101  # the only 1xx status that no other response follows
 _STATUS = re.compile(rb"HTTP/\d\.\d (\d{3})(?: |\r|$)")
 
 
+def default_address(target: program.Program) -> str:
+    return expansion.LOOPBACK if target.context.address == expansion.ANY_ADDRESS else target.context.address
+
+
 async def run(target: program.Program, probe: probe_params.Ready, runner: captured.Runner | None = None) -> str | None:
     """Return the reason why the probe failed, or None if it succeeded. `runner` replaces `captured.run`."""
     timeout_s = durations.seconds(probe.timeout)
-    address = probe.address or (
-        expansion.LOOPBACK if target.context.address == expansion.ANY_ADDRESS else target.context.address
-    )
+    address = probe.address or default_address(target)
     try:
         if probe.exec is not None:
             outcome = await (runner or captured.run)(

@@ -23,7 +23,7 @@ import anyio.to_thread
 import msgspec
 
 from nodeagent.roles import durations
-from nodeagent.roles.programs import program, readiness, settings_feed
+from nodeagent.roles.programs import program, readiness, role_metrics, settings_feed
 from nodeagent.supervision import output, saved_settings
 from tiercast import errors
 from tiercast.api import readers
@@ -159,6 +159,7 @@ class RoleSettings:
                 values = self._to_values(settings_feed.Snapshot(previous.keys, previous.revision))
                 self._fallback.previous = settings_fallback.Previous(values, previous.until - self._wall_offset_s())
         self._turns, self._passes_probes = settings_turns.TurnTaker(self._fallback), False
+        self._metrics = role_metrics.RoleMetrics(control.current, self._fallback, self._changed, self._note)
         self._latest: settings_feed.Snapshot | None = None
         self._invalid = ""
         """Why the keys of `_latest` cannot be variables."""
@@ -182,6 +183,7 @@ class RoleSettings:
         with anyio.move_on_after(min(FIRST_READ_S, self._start_timeout_s() / 2)):
             await self._has_read.wait()
         self._context.background(self._decide)
+        self._context.background(self._metrics.follow)
         return self._fallback.can_start
 
     def check_secrets(self, wanted: program.Program) -> None:
@@ -270,6 +272,10 @@ class RoleSettings:
     def on_finished(self, *, is_clean: bool) -> None:
         """Note that the program has exited, and that its restart policy leaves it stopped."""
         self._is_finished, self._is_switching, self._end = True, False, readers.FINISHED if is_clean else ""
+        self._changed()
+
+    def on_reconfigured(self) -> None:
+        """Note that the role has taken other parameters without a restart."""
         self._changed()
 
     def adjust(self, report: role.Report) -> role.Report:
@@ -383,6 +389,8 @@ class RoleSettings:
         if step is settings_fallback.Step.ABANDON or (unhealthy and fallback.has_other_values):
             self.on_failure(unhealthy or self._describe_timeout())
             self._control.abandon()
+        elif step is settings_fallback.Step.RESTART and fallback.must_leave:
+            await self._restart()
         elif step is settings_fallback.Step.RESTART:
             await self._restart_unless_postponed()
         elif may_start and fallback.running is None:
@@ -402,6 +410,7 @@ class RoleSettings:
         started_at = self._started_at
         if not self._postponed:
             await self._look_for_port()
+            await self._metrics.read_before_restart()
         self._postponed = await self._ask_about_freeze() or await self._ask_program() or await self._ask_about_freeze()
         is_due = (
             started_at == self._started_at and self._fallback.advance(self._now()) is settings_fallback.Step.RESTART
@@ -411,10 +420,13 @@ class RoleSettings:
         else:
             self._turns.withdraw()
         if is_due and not self._postponed:
-            self._is_switching, self._busy_since = True, math.inf
-            self._note(f"restarting the program for the settings in {self._feed.prefix}")
-            self._changed()
-            await self._control.restart(lambda: self._fallback.on_stop(self._now()))
+            await self._restart()
+
+    async def _restart(self) -> None:
+        self._is_switching, self._busy_since, self._postponed = True, math.inf, ""
+        self._note(f"restarting the program for the settings in {self._feed.prefix}")
+        self._changed()
+        await self._control.restart(lambda: self._fallback.on_stop(self._now()))
 
     def _takes_turns(self) -> bool:
         params = self._control.current().params
@@ -505,7 +517,8 @@ class RoleSettings:
             rejected=latest.revision if reason else 0,
             reason=_fit(reason or fallback.suspicion),
             overridden=self._overrides.found,
-            postponed="" if reason else _fit(self._turns.postponed or self._postponed),
+            postponed="" if reason else _fit(fallback.experiment.suspicion or self._turns.postponed or self._postponed),
+            metrics=self._metrics.summarize(),
         )
 
     async def _report(self) -> None:
@@ -538,6 +551,7 @@ class RoleSettings:
     # --- helpers ---------------------------------------------------------------------------------------------------
 
     def _changed(self) -> None:
+        self._metrics.update()
         self._observe_turn()
         self._wake.set()
         self._wake_reporter.set()

@@ -1,17 +1,20 @@
 """Sends the reports of `kv render --watch`, with one reader for each folder of settings."""
 
 import pathlib
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
 from tiercast.settings import reports
 from tiercast_cli.keys.render import acknowledgement, schedule, snapshot, sources
+
+type Adjust = Callable[[str, reports.Status], reports.Status]
+"""Returns the report about a folder, given that of its files."""
 
 
 class FolderReports:
     """Reports under the name of the watch's first file."""
 
-    def __init__(self, source: sources.Source, file: pathlib.Path) -> None:
-        self._source, self._file = source, file
+    def __init__(self, source: sources.Source, file: pathlib.Path, adjust: Adjust | None = None) -> None:
+        self._source, self._file, self._adjust = source, file, adjust or (lambda _, status: status)
         self._readers: dict[str, tuple[acknowledgement.Acknowledgement, reports.Reporter]] = {}
 
     @property
@@ -21,7 +24,8 @@ class FolderReports:
     def add(self, folder: str) -> None:
         answer = acknowledgement.Acknowledgement()
         send = self._source.prepare_reports(f"{folder} {self._file.absolute()}")
-        self._readers[folder] = answer, reports.Reporter(self, folder, self._file.name, send, lambda: answer.status)
+        reporter = reports.Reporter(self, folder, self._file.name, send, lambda: self._adjust(folder, answer.status))
+        self._readers[folder] = answer, reporter
 
     def on_rendered(
         self,

@@ -28,7 +28,7 @@ from tiercast_cli.keys.render import output_file, schedule, similar_prefix, snap
 from tiercast_core.host import safe_files
 from tiercast_core.settings import program_problems
 from tiercast_core.support import syscalls
-lazy from tiercast_cli.keys.render import folder_reports
+lazy from tiercast_cli.keys.render import folder_reports, measured_files
 
 FILE = "{file}"
 COMMAND_S = 300.0  # a command that hangs must not stop the watch, but a restart by systemd may take 180 s
@@ -53,6 +53,8 @@ class Options(msgspec.Struct, frozen=True):
     is_strict: bool = True
     folder: str = ""
     """The absolute name of the folder that a watch acknowledges instead of those that the templates read."""
+    metrics: str | None = None
+    """The URL of the program's metrics."""
 
 
 class CommandError(errors.TiercastError):
@@ -80,6 +82,9 @@ class Renderer:
         self._failures: dict[schedule.Step, errors.TiercastError] = {}
         self._reported: str | None = None
         self._reports: folder_reports.FolderReports | None = None
+        self._measured = None
+        if options.metrics is not None:
+            self._measured = measured_files.MeasuredFiles(options.metrics, console.message)
         self._folders: dict[str, snapshot.Folder] = {}
         """The acknowledged folders as the last rendering has read them."""
         self._texts: list[str] = []
@@ -136,15 +141,25 @@ class Renderer:
                     answers.on_reloaded(self._blame_keys(step), succeeded=succeeded, is_outage=is_outage)
                 if not plan.is_reload_pending:
                     self._loaded_texts = self._texts
+                self._follow_metrics(plan, step)
                 answers.update()
                 self._report_problem(self._describe_problem())
-                wait_s = None if plan.due_at == math.inf else max(0.0, plan.due_at - now())
-                if self._source.wait_for_change(wait_s):
+                wait_s = min(max(0.0, plan.due_at - now()), self._measured.wait_s if self._measured else math.inf)
+                if self._source.wait_for_change(None if wait_s == math.inf else wait_s):
                     plan.on_change(now())
+
+    def _follow_metrics(self, plan: schedule.Schedule, step: schedule.Step | None) -> None:
+        if self._measured is None:
+            return
+        if not plan.is_reload_pending:
+            self._measured.on_loaded(self._texts, has_reloaded=step is schedule.Step.RELOAD)
+        if self._measured.poll():
+            plan.on_change(self._console.clock.monotonic())
 
     def _start_reports(self, stack: contextlib.ExitStack) -> folder_reports.FolderReports:
         """Begin to report on a named folder at once, so that a wait includes the first rendering."""
-        answers = folder_reports.FolderReports(self._source, self._options.pairs[0].file)
+        adjust = None if self._measured is None else self._measured.adjust
+        answers = folder_reports.FolderReports(self._source, self._options.pairs[0].file, adjust)
         stack.enter_context(kv_programs.printing_client_log(self._console, "warning: "))
         stack.callback(answers.close)
         if self._options.folder:
@@ -274,11 +289,14 @@ class Renderer:
         if self._options.is_strict:
             self._note_empty_prefixes(results)
         self._handle_warnings(results)
+        texts = [result.text for result in results]
+        if self._measured is not None:
+            texts = self._measured.choose(measured_files.Rendering(self._folders, texts))
         with contextlib.ExitStack() as stack:
             staged = []
-            for (pair, output), result in zip(self._outputs, results, strict=True):
+            for (pair, output), text in zip(self._outputs, texts, strict=True):
                 with _converting_errors(pair):
-                    if new := stack.enter_context(output.stage(result.text.encode())):
+                    if new := stack.enter_context(output.stage(text.encode())):
                         staged.append((pair, new))
             for pair, new in staged:
                 self._check(pair, new.path)
@@ -288,7 +306,7 @@ class Renderer:
                 self._has_replaced = True  # the reload is still due if the next file cannot be replaced now
                 if not output_file.is_standard_output(pair.file):
                     self._console.message(f"updated {pair.file}")
-        self._texts = [result.text for result in results]
+        self._texts = texts
         has_replaced, self._has_replaced = self._has_replaced, False
         return schedule.Outcome.REPLACED if has_replaced else schedule.Outcome.UNCHANGED
 

@@ -25,7 +25,7 @@ from tiercast.connection.portable import runtimes
 from tiercast.settings import deferred, reports, sources
 from tiercast_cli.console import options, session
 from tiercast_cli.keys import kv_programs, kv_published, terminal_signals, user_command
-from tiercast_cli.keys.settings import program_runs, program_turns, program_values, site_text
+from tiercast_cli.keys.settings import program_metrics, program_runs, program_turns, program_values, site_text
 from tiercast_core.settings import settings_variables
 
 RETRY_S = 15.0  # as in the Python client
@@ -48,6 +48,11 @@ _restart_options = options.combine(
         type=options.Duration(),
         help="Give the program this long to become ready [default: 30s more than twice its longest start, or 5m if "
         "that is not known].",
+    ),
+    click.option(
+        "--metrics",
+        metavar="URL",
+        help="Read the program's Prometheus metrics here, and reject values that make its requests fail or slow down.",
     ),
     click.option(
         "--stop-scope",
@@ -237,6 +242,7 @@ def _read_restart_options(given: dict[str, Any]) -> program_runs.Options | None:
         spread_s=given["spread"] or 0.0,
         stop_delay_s=given["stop_delay"] or 0.0,
         ready_file=ready_file,
+        metrics=None if given["metrics"] is None else program_metrics.parse_option(given["metrics"], ready),
     )
 
 

@@ -125,8 +125,7 @@ def _describe_return(change: staged_changes.Change) -> Iterator[str]:
     if change.state == staged_changes.STUCK:
         yield "the change could not go back, so its values are still in the folder"
     elif change.state == staged_changes.REJECTED:
-        cause = "no failing program had confirmed the previous values" if change.auto_revert else "of --no-auto-revert"
-        yield f"the change stays in the folder, because {cause}"
+        yield f"the change stays in the folder{'' if change.auto_revert else ', because of --no-auto-revert'}"
     elif change.is_written:
         yield f"went back everywhere; the folder had the change from revision {change.revision}"
     elif reached and change.state == staged_changes.SUPERSEDED:

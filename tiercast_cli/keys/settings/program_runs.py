@@ -16,10 +16,11 @@ from tiercast import errors
 from tiercast.api import readers
 from tiercast.common import limits, redaction, wording
 from tiercast.common import settings as process_settings
+from tiercast.metrics import fetching
 from tiercast.settings import deferred
 from tiercast_cli.console import session
 from tiercast_cli.keys import kv_programs, user_command
-from tiercast_cli.keys.settings import program_joining, program_turns, program_values
+from tiercast_cli.keys.settings import program_joining, program_metrics, program_turns, program_values
 from tiercast_core.settings import overrides, program_starts, settings_fallback, settings_variables
 
 STARTUP_S = 1.0  # no program counts as ready sooner, so that one that exits immediately confirms nothing
@@ -44,6 +45,7 @@ class Options(NamedTuple):
     spread_s: float = 0.0
     stop_delay_s: float = 0.0
     ready_file: pathlib.Path | None = None
+    metrics: fetching.Endpoint | None = None
 
 
 def warn_of_overrides(console: session.Session, variables: Mapping[str, str]) -> None:
@@ -70,6 +72,9 @@ class Runner:
         self._joining = program_joining.Joining(settings, takes_turns=turns is not None)
         self._fallback = self._values.load_fallback(kept or self._joining.previous, has_check=bool(options.ready))
         self._history = program_starts.Starts(settings.loaded.longest_start if settings.loaded else None)
+        self._metrics = options.metrics and program_metrics.ProgramMetrics(
+            options.metrics, self._fallback, console.message
+        )
         self._patience = 1
         """Multiplies the timeout. It doubles whenever the program has missed the timeout with all values."""
         self._latest: program_values.Values | None = None
@@ -125,6 +130,8 @@ class Runner:
             else:
                 self._announce_restart(values)
                 self._look_for_port(command)
+                if self._metrics is not None:
+                    self._metrics.read_before_restart()
                 self._drain(command, received)
                 self._note_stop(received)
                 self._fallback.on_stop(time.monotonic())
@@ -177,6 +184,8 @@ class Runner:
             self._look_for_port(command)
         if time.monotonic() >= self._check_at:
             self._check_readiness(command)
+        if self._metrics is not None:
+            self._metrics.poll()
 
     def _update_timeout(self) -> None:
         self._fallback.ready_timeout_s = (self._options.ready_timeout_s or self._history.timeout_s) * self._patience
@@ -315,6 +324,8 @@ class Runner:
             self._console.message(f"warning: {message}; trying the latest settings with twice the --ready-timeout")
 
     def _announce_restart(self, running: program_values.Values) -> None:
+        if self._fallback.must_leave:
+            return  # the metrics have been logged as the cause
         assert self._fallback.newest is not None
         names = sorted({name for name, _ in self._fallback.newest.variables.items() ^ running.variables.items()})
         cause = "to try the rejected values of" if self._fallback.rejection else "for a change of"
@@ -348,6 +359,8 @@ class Runner:
         self._observe_outage(is_serving=fallback.is_ready)
         if self._turns is not None:
             postponed, rejection = self._turns.postponed or postponed, rejection or self._turns.rejection
+        postponed = fallback.experiment.suspicion or postponed
+        settings.metrics = None if self._metrics is None else fallback.experiment.summarize()
         is_service = self._is_service or (not self._has_ended and fallback.in_use is not None)
         state = (
             is_service,
@@ -362,6 +375,7 @@ class Runner:
             fallback.suspicion,
             self._history.longest,
             postponed,
+            settings.metrics,
         )
         if state == self._reported:
             return

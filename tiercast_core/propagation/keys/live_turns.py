@@ -61,7 +61,9 @@ class _First:
             return
         is_observed = entry.connection is not None and not entry.connection.has_ended
         self.ended_at, self.alive_at = math.inf, now if is_observed else entry.reported_at
-        if self.accepted_at == math.inf and _has_tried(entry, revision):
+        if (metrics := entry.ack.metrics) is not None and metrics.is_suspect:
+            self.accepted_at = math.inf
+        elif self.accepted_at == math.inf and _has_tried(entry, revision):
             self.accepted_at = entry.reported_at
 
 

@@ -4,7 +4,8 @@ The coordinator applies the rule to `kv exec --restart`, and each server agent t
 
 Invariants:
 
-- No replica stops for values that another one has rejected, or while another one is suspect.
+- No replica stops for values that another one has rejected, or while another one is suspect. Once a replica has proved
+  the values, the metrics of a single other one are not enough for that.
 - Only one replica holds a turn, or a quarter of them once one has proved the values and if all run the same command.
 - A replica stops only if another one is ready and holds no turn, or if there is no other.
 """
@@ -86,16 +87,16 @@ def decide(
     `ended` has the replicas that have ended or fallen silent, and `lost` counts further ones that may hold a turn.
     During a staged change, `canary_s` is for how long the first replica must be ready, as a witness must.
     """
-    rejecting = others.get("rejecting", own.wanted).values()
-    if rejecting and not own.has_rejected:  # those that have rejected the values may try them again
+    proof_s, everybody = canary_s or PROOF_S, others.get("all").values()
+    ready, rejecting = (others.get(kind, own.wanted).values() for kind in ("ready", "rejecting"))
+    is_proven = not own.has_rejected and any((one.turn.ready_s or 0.0) >= proof_s for one in ready)
+    is_lone = is_proven and len(rejecting) == 1 and next(iter(rejecting)).turn.is_worse
+    if rejecting and not (own.has_rejected or is_lone):  # those that have rejected the values may try them again
         reason = f"not tried, because {next(iter(rejecting)).name} has rejected these values"
         return readers.TurnDecision(is_rejected=True, reason=reason)
-    if suspects := others.get("suspect").values():
+    if (suspects := others.get("suspect").values()) and not own.is_suspect:  # two suspects must not wait for each other
         return _wait("the second attempt of", suspects)
 
-    proof_s, everybody = canary_s or PROOF_S, others.get("all").values()
-    ready = others.get("ready", own.wanted).values()
-    is_proven = not own.has_rejected and any((one.turn.ready_s or 0.0) >= proof_s for one in ready)
     is_uniform = len(others.get("command", own.command)) == len(everybody)
     turns = max(1, (len(everybody) + 1) // _SHARE) if is_proven and is_uniform else 1
     holders, vanished = others.get("holding").values(), [one for one in ended if keeps_turn(one, own.wanted, now)]
