@@ -281,14 +281,14 @@ def _intermediate_revisions(ctx: context.RequestContext) -> range:
     return range(base + 1, last)
 
 
-def _was_superseded_while_waiting(rollout: state_records.Rollout | None) -> bool:
-    """Return whether a revision had no fault, but was superseded while some servers waited for their time
-    to start it.
-    """
-    if rollout is None or recorded_outcome(rollout) != convergence.RolloutState.RUNNING:
+def _is_unfit(ctx: context.RequestContext, rollout: state_records.Rollout | None) -> bool:
+    """Return whether the change of a revision did not work, or was overwritten before any server tried it."""
+    if rollout is None:
         return False
-    # An older release, or a backup from before the next revision, has only recorded `keep`, which a window implies.
-    return bool(rollout.keep) if rollout.was_scheduled is None else rollout.was_scheduled
+    if rollout.unfit_for is not None:
+        return any(not (ctx.track and track) or track == ctx.track for track in rollout.unfit_for)
+    # Older releases have not recorded which role failed, so a failure counts only if it began with the revision.
+    return recorded_outcome(rollout) == _FAILED and rollout.unproven is None and not rollout.already_failing
 
 
 def track_of_stopped_release(ctx: context.RequestContext) -> str | None:
@@ -308,14 +308,14 @@ def default_rollback_revision(ctx: context.RequestContext) -> int:
     return next(rollback_candidates(ctx), 0)
 
 
-def _revisions_with_failed_change(ctx: context.RequestContext, outcomes: dict[int, str]) -> Iterator[int]:
-    """Yield the revisions that still contain the failed change of an application from an earlier revision."""
-    failed: set[str] = set()
+def _revisions_with_undone_change(ctx: context.RequestContext, outcomes: dict[int, str]) -> Iterator[int]:
+    """Yield the revisions that still contain an application's earlier release that was reverted or aborted."""
+    undone: set[str] = set()
     for entry in reversed(tracks.history_of_applications(ctx.state, ()) if tracks.application_names(ctx.state) else ()):
-        failed = failed.difference(entry.applications) if entry.applications else set()
-        if outcomes.get(entry.version.revision) in _BAD:
-            failed.update(entry.applications)
-        elif failed:
+        undone = undone.difference(entry.applications) if entry.applications else set()
+        if outcomes.get(entry.version.revision) in _UNDONE:
+            undone.update(entry.applications)
+        elif undone:
             yield entry.version.revision
 
 
@@ -323,15 +323,9 @@ def rollback_candidates(ctx: context.RequestContext) -> Iterator[int]:
     """Yield the revisions that a rollback may restore, best first. In the view of an application, these are the
     revisions that have changed the application.
 
-    The revisions come in these groups, and each group begins with its newest revision:
-
-    - Revisions with a different document that ran on all reachable servers, or that only waited for a window or a thaw.
-      A waiting revision does not count if a later one overwrote a value that no server had started.
-    - Revisions with a different document that did not fail and were not reverted or aborted.
-    - Revisions that were neither reverted nor aborted, preferably with a different document.
-
-    A revision counts as failed here even if a role only began to fail after its rollout. Intermediate steps of a
-    migration, and revisions that were never active, are never chosen.
+    The newest revision with a different document comes first, so that a rollback undoes the last change. A revision
+    whose own change did not work comes after all others; see `Rollout.unfit_for`. Reverted and aborted revisions,
+    intermediate steps of a migration, and revisions that were never active are never chosen.
     """
     active, records = ctx.state.last_change.revision, ctx.state.records
     steps = {entry.version.revision for entry in ctx.state.rollouts.values() if entry.is_step}
@@ -344,15 +338,8 @@ def rollback_candidates(ctx: context.RequestContext) -> Iterator[int]:
         earlier &= {entry.version.revision for entry in tracks.history_of_applications(ctx.state, ctx.applications)}
     older = sorted((number for number in earlier if not was_never_active(ctx, number)), reverse=True)
     outcomes = {number: outcome(ctx, number) for number in older}
-    stored = filter(None, (_of_revision(ctx, number) for number in older))
-    entries = (one for one in stored if one.state == convergence.RolloutState.SUPERSEDED)
-    outcomes |= {one.version.revision: _FAILED for one in entries if recorded_outcome(one) == _FAILED}
+    kept = [number for number in older if outcomes[number] not in _UNDONE]
+    unfit = {number for number in kept if _is_unfit(ctx, _of_revision(ctx, number))}
     if not ctx.applications:
-        outcomes |= dict.fromkeys(outcomes.keys() & set(_revisions_with_failed_change(ctx, outcomes)), _FAILED)
-    other = [number for number in older if records[number].digest != ctx.state.content.digest]
-    candidates = (
-        *(one for one in other if outcomes[one] in _GOOD or _was_superseded_while_waiting(_of_revision(ctx, one))),
-        *(number for number in other if outcomes[number] not in _BAD),
-        *(number for number in (*other, *older) if outcomes[number] not in _UNDONE),
-    )
-    return iter(dict.fromkeys(candidates))
+        unfit.update(_revisions_with_undone_change(ctx, outcomes))
+    return iter(sorted(kept, key=lambda number: (records[number].digest == ctx.state.content.digest, number in unfit)))

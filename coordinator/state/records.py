@@ -75,6 +75,10 @@ class Rollout(msgspec.Struct, frozen=True, array_like=True):
     """Once the rollout has ended, the servers that have been offline or failing ever since. Only they can still change
     its outcome. In a superseded entry, the field is empty if the rollout had succeeded, and otherwise None.
     """
+    unfit_for: tuple[str, ...] | None = None
+    """The tracks in which a rollback skips the revision, because its own change did not work or was never tried. The
+    value is None until the next revision has superseded this one, and in the entries of release 0.13.0 or older.
+    """
 
 
 class Draft(msgspec.Struct, frozen=True, array_like=True):

@@ -170,7 +170,7 @@ def _change_coordinators(
     type=revision_number.Revision(),
     default=None,
     metavar="N",
-    help="Restore this revision [default: the most recent one that ran without failures].",
+    help="Restore this revision [default: the one before the last change].",
     shell_complete=completion.revisions,
 )
 @options.application("Restore only this application's section.")

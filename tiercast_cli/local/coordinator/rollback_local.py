@@ -50,7 +50,7 @@ class WaitLevel(enum.StrEnum):
     "--to",
     type=revision_number.Revision(),
     default=None,
-    help="Revision to restore [default: the last revision that is known to have run].",
+    help="Revision to restore [default: the one before the last change].",
 )
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @click.option("--dry-run", is_flag=True, help="Show the plan without changing anything.")

@@ -3,11 +3,12 @@
 The functions take the transaction's state, and return the new entries without storing them.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 import msgspec
 
-from coordinator.releases.rollout.planning import owed_releases, windows
+from coordinator.releases.rollout.planning import faults, owed_releases, windows
+from coordinator.releases.rollout.tracks import scopes
 from coordinator.request import context, rollout_history, tracks
 from coordinator.state import records, rollout_record
 from coordinator.state import state as mic_state
@@ -60,11 +61,15 @@ async def overwritten_untried(ctx: context.RequestContext, state: mic_state.Stat
     for view, record in releases:
         if await owed_releases.is_overwritten_untried(view, record, state.expanded):
             result.extend(
-                msgspec.structs.replace(entry, was_scheduled=False)
+                _as_unfit(msgspec.structs.replace(entry, was_scheduled=False), record.applications or (tracks.JOINT,))
                 for entry in state.rollouts.values()
                 if record.is_contained_in(entry.version) and tracks.affects_applications(entry, record.applications)
             )
     return result
+
+
+def _as_unfit(entry: records.Rollout, unfit_tracks: Iterable[str]) -> records.Rollout:
+    return msgspec.structs.replace(entry, unfit_for=tuple(sorted({*(entry.unfit_for or ()), *unfit_tracks})))
 
 
 def with_outcome(
@@ -101,15 +106,15 @@ def of_replaced_revision(rollout: names.RolloutId, prepared: objects.Record) -> 
     )
 
 
-def superseded(
-    ctx: context.RequestContext, state: mic_state.State, applications: tuple[str, ...]
-) -> Iterator[records.Rollout]:
+async def superseded(
+    ctx: context.RequestContext, state: mic_state.State, applications: tuple[str, ...], difference: diff.Difference
+) -> list[records.Rollout]:
     """Record the final outcome of the revision that was active until now, or of the last one of each of the
-    `applications`.
+    `applications`. `difference` is the change that supersedes it.
     """
-    views = [tracks.context_for_track(ctx, name) for name in applications]
-    for rollout, view in {one.state.rollout: one for one in views}.items() or ((state.rollout, ctx),):
-        if (entry := state.rollouts.get(rollout)) is None:
+    result: dict[names.RolloutId, records.Rollout] = {}
+    for view in [tracks.context_for_track(ctx, name) for name in applications] or [ctx]:
+        if (entry := state.rollouts.get(view.state.rollout if applications else state.rollout)) is None:
             continue
         record = state.latest_rollout.record
         is_own = record is not None and entry.version.revision in {
@@ -118,7 +123,13 @@ def superseded(
         }
         has_ended_badly = record is not None and is_own and record.state in _ENDED_BADLY
         is_scheduled = not has_ended_badly and windows.only_waits_for_windows(view)
-        yield rollout_history.with_final_outcome(view, entry, is_scheduled=is_scheduled)
+        final = rollout_history.with_final_outcome(view, entry, is_scheduled=is_scheduled)
+        unfit = [*(result.get(entry.id, entry).unfit_for or ())]
+        if rollout_history.recorded_outcome(final) != convergence.RolloutState.CONVERGED:
+            scope = await scopes.of_revision(view, entry.version.revision)
+            unfit += [view.track] if faults.has_own_fault(view.convergence, final, scope, difference) else []
+        result[entry.id] = _as_unfit(final, unfit)
+    return list(result.values())
 
 
 def intermediate_revision(state: mic_state.State, record: rollout_record.Record) -> Iterator[records.Rollout]:

@@ -298,7 +298,7 @@ class Transaction:
         )
         assigned_admissions = admissions.sign_all(ctx, membership.updates_on_activation(before.content, expanded))
         content = before.content.with_objects((signed, target, *assigned_admissions))
-        self._rewrite_history(history_entries.superseded(ctx, self.state, concerned))
+        self._rewrite_history(await history_entries.superseded(ctx, self.state, concerned, revision.difference))
         self._update(content=content, body=document.body, expanded=expanded, prepared=None)
         self._rename_holds(identities.renamed_sites(before.expanded, expanded))
         self._rewrite_history(await history_entries.overwritten_untried(ctx, self.state))

@@ -12,6 +12,7 @@ from coordinator.releases.rollout.planning import restart_queue
 from coordinator.releases.rollout.rules import decide
 from coordinator.releases.rollout.tracks import scopes
 from coordinator.request import context
+from coordinator.state import records
 from coordinator.state.rollout_record import Record
 from tiercast_core import names
 from tiercast_core.document import expansion
@@ -49,6 +50,35 @@ def already_failing(ctx: context.RequestContext, difference: diff.Difference) ->
     roles = [role for _, role in failing_roles(ctx.convergence)]
     changed = {change.role for change in difference.roles} if roles else ()
     return tuple(sorted({role.role for role in roles if not (role.serves and role.role in changed)}))
+
+
+def has_own_fault(
+    view: convergence.Convergence, entry: records.Rollout, scope: scopes.Scope | None, following: diff.Difference
+) -> bool:
+    """Return whether the `following` change replaces a part of a revision that does not work: a role that the revision
+    has changed has failed, or no server that has started the revision has become ready with it.
+
+    A fault that the following change leaves alone does not count, because undoing that change brings no fault back.
+    """
+    roles = {change.role for change in following.roles if scope is None or change.role in scope.roles}
+    edited = {item.name for item in following.servers}
+    if scope is not None:
+        edited &= {item.name for item in scope.difference.servers}
+    servers = edited.union(one.server for change in following.roles if change.role in roles for one in change.locations)
+    ready = []
+    for server, target in view.targets.items():
+        facts = view.facts[server]
+        if target.name not in servers or facts.ack is None or view.expected.is_reached_by_staged_rollout(server):
+            continue
+        if facts.sync is convergence.Sync.LOST:
+            ready.append(False)
+        elif facts.ack.version >= entry.version:
+            unready = role_states.unready_roles(facts.ack)
+            failed = {one.role for one in facts.ack.roles if one.outcome is not _OK}
+            if failed & roles or (unready is None and facts.ack.outcome is not _OK):
+                return True
+            ready.append(unready is not None and unready.isdisjoint(roles))
+    return entry.converged_ms is None and bool(ready) and not any(ready)
 
 
 class FailureAttributor:

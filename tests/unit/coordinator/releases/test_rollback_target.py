@@ -57,6 +57,50 @@ async def test_a_waiting_revision_is_recognised_in_an_incomplete_history(chain, 
     assert await target_of(chain) == 3
 
 
+@pytest.mark.parametrize("fails_before", ["v2", "v3", "v4"])
+async def test_an_unrelated_failing_program_does_not_make_a_rollback_skip_a_release(chain, fails_before):
+    for version in ("v2", "v3", "v4"):
+        if version == fails_before:
+            chain.agents["a1"].failing_roles = ("ica",)
+            await chain.run(2)
+        await chain.change(document(version), 30)
+    assert (await chain.ask(Verb.ROLLBACK, base.Rollback()))[0] == ""
+    await chain.run(30)
+    assert chain.versions() == "v3 v3 v3 v3 v3 v3"
+
+
+async def test_a_broken_release_is_skipped_although_an_unrelated_program_fails_too(chain):
+    chain.agents["a1"].failing_roles = ("ica",)
+    await chain.change(document("v2"), 30)
+    await chain.change(document(BROKEN), 10, at_once=True)
+    await chain.change(document("v4"), 10, at_once=True)
+    assert await target_of(chain) == 3
+
+
+async def test_a_rollback_undoes_only_the_last_change_if_that_left_a_broken_program_alone(chain):
+    await chain.change(document(change=with_shops(a=BROKEN)), 10, at_once=True)
+    await chain.change(document(change=with_shops(a=BROKEN, b="v2")), 10, at_once=True)
+    assert await target_of(chain) == 3
+
+
+async def test_a_release_that_some_replicas_were_running_is_restored(chain):
+    await chain.change(document("v2"), 6)
+    assert "v1" in chain.versions()
+    await chain.change(document("v3"), 30)
+    assert await target_of(chain) == 3
+
+
+async def test_an_older_history_blames_a_revision_only_for_a_failure_that_began_with_it(chain):
+    await chain.change(document("v2"), 30)
+    chain.agents["a1"].failing_roles = ("ica",)
+    await chain.run(2)
+    for version in ("v3", "v4"):
+        await chain.change(document(version), 30)
+    entries = {key: msgspec.structs.replace(one, unfit_for=None) for key, one in chain.ctx.state.rollouts.items()}
+    chain.ctx.state = msgspec.structs.replace(chain.ctx.state, rollouts=entries)
+    assert await target_of(chain) == 4
+
+
 async def test_a_hotfix_that_never_became_ready_is_skipped(chain):
     await chain.change(document("v2"), 10, window=NIGHT)
     chain.start_s = (500.0, 500.0)

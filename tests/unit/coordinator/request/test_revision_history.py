@@ -318,13 +318,15 @@ async def test_a_rollback_goes_to_the_last_revision_that_is_known_to_run(world: 
     served, tree = await world.open()
     served.ctx.settled = True
     tree.connect(mic_world.FIRST)
+    tree.connect(branch := await world.enroll(served, "n1"))
     for document, outcome in ((builders.document(), "ok"), (hot("a"), "failed"), (hot("b"), "failed")):
         await world.apply(served, document)
-        tree.ack(mic_world.FIRST, outcome=messages.Outcome(outcome))
+        tree.ack(mic_world.FIRST)
+        tree.ack(branch, outcome=messages.Outcome(outcome))
     served, tree = await world.open()  # a new MIC knows it too
     _, response = await world.ask(served, Verb.HISTORY, base.History())
     ended = {one["version"][1]: one["outcome"] for one in response["revisions"]}
-    assert (ended[2], ended[3], response["back"]) == ("reached", "failed", 2)
+    assert (ended[2], ended[3], response["back"]) == ("converged", "failed", 2)
     code, answer = await world.ask(served, Verb.ROLLBACK, base.Rollback())
     assert (code, answer["version"]) == ("", [1, 5])
     assert served.ctx.state.document == builders.document()

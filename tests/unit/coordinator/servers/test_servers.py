@@ -209,7 +209,7 @@ def with_path(path: str) -> model.Document:
 
 
 def test_a_finished_revision_that_fails_later_keeps_its_outcome() -> None:
-    """The history and the rollout say the same of it. A default rollback still does not return to it."""
+    """The history and the rollout say the same of it. A rollback returns to it, because it changed no role."""
 
     async def main() -> None:
         world = mic_world.World()
@@ -227,7 +227,7 @@ def test_a_finished_revision_that_fails_later_keeps_its_outcome() -> None:
             _, history = await world.ask(served, Verb.HISTORY, base.History())
             _, view = await world.ask(served, Verb.ROLLOUT, base.WaitRollout(rollout=ran))
             reported = {one["version"][1]: one["outcome"] for one in history["revisions"]}
-            assert (reported[2], history["back"], view["outcome"]) == ("converged", 1, "converged")
+            assert (reported[2], history["back"], view["outcome"]) == ("converged", 2, "converged")
 
     anyio.run(main)
 
