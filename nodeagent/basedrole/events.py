@@ -106,6 +106,9 @@ class LastGoodLoaded(msgspec.Struct, frozen=True):
 class Retry(msgspec.Struct, frozen=True):
     """An input that asks the worker process to retry the parameters that were rejected or have failed."""
 
+    name: str = ""
+    """The role, or an empty string for all roles."""
+
 
 class Restart(msgspec.Struct, frozen=True):
     """A request to restart this role, whatever its state."""

@@ -35,6 +35,9 @@ class Configure(msgspec.Struct, frozen=True):
 class Retry(msgspec.Struct, frozen=True):
     """Tells the caller that the server agent has asked to retry the parameters that were rejected or have failed."""
 
+    name: str = ""
+    """The role, or an empty string for all roles."""
+
 
 class Restart(msgspec.Struct, frozen=True):
     """An output that asks the caller to restart a role, and then to call `answer`."""
@@ -216,7 +219,7 @@ class Follower:
         """Accept a retry or restart request from the server agent, and deny every other request."""
         match output:
             case requests.RequestReceived(verb=operations.RETRY.name):
-                return (*self.answer(output.link, output.id, ""), Retry())
+                return (*self.answer(output.link, output.id, ""), Retry(output.data.decode(errors="replace")))
             case requests.RequestReceived(verb=operations.RESTART.name):
                 return (Restart(names.RoleName(output.data.decode(errors="replace")), output.link, output.id),)
             case requests.RequestReceived(verb=operations.MAY_RESTART.name):

@@ -75,9 +75,9 @@ class Host:
         self._awaiting_since = self._clock.monotonic()
         self._put(events.Configured(view, wanted, given_up, awaiting, addresses or {}))
 
-    def retry(self) -> None:
-        """Retry the parameters that were rejected or have failed."""
-        self._put(events.Retry())
+    def retry(self, name: str = "") -> None:
+        """Retry the parameters that were rejected or have failed, for one role or for all roles."""
+        self._put(events.Retry(name))
 
     def restart(self, name: names.RoleName, on_acknowledged: Callable[[], None] = lambda: None) -> None:
         """Restart a role, whatever its state. `on_acknowledged` is called as soon as the worker process has

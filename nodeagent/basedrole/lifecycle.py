@@ -67,8 +67,8 @@ class Machine:
                     for item in self.slots.values()
                     for output in item.set_missing_downloads(waiting.get(item.name, ""), now)
                 ]
-            case events.Retry():
-                return [output for item in self.slots.values() for output in item.retry(now)]
+            case events.Retry(name=name):
+                return [output for one in self.slots.values() if name in {"", one.name} for output in one.retry(now)]
             case events.Restart(name=name):
                 slot = self.slots.get(name)
                 return () if slot is None else slot.restart(now)

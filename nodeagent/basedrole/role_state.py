@@ -228,7 +228,7 @@ class RoleMachine:
 
     def retry(self, now: float) -> tuple[events.RoleOutput, ...]:
         """Try again to use the parameters that were rejected. If the role is running but has failed, restart it."""
-        self._rejected, self._retry_at, self._attempts = (), None, 0
+        self._rejected, self._verdict, self._retry_at, self._attempts = (), None, None, 0
         failed = self._report.health is role.Health.FAILED
         if failed and self.phase is Phase.UP and self.running == self.desired:
             return self._stop("request")
@@ -240,7 +240,7 @@ class RoleMachine:
 
     def restart(self, now: float) -> tuple[events.RoleOutput, ...]:
         """Restart the role. If the role is already starting or stopping, no additional restart is scheduled."""
-        self._rejected, self._retry_at, self._attempts = (), None, 0
+        self._rejected, self._verdict, self._retry_at, self._attempts = (), None, None, 0
         self._restart_requested = self.phase in {Phase.UP, Phase.APPLYING}
         return self._reconcile(now)
 

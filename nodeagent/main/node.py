@@ -170,8 +170,8 @@ class Node:
         match output:
             case follower.Configure(view, roles):
                 self._configure(view, roles)
-            case follower.Retry():
-                self._host.retry()
+            case follower.Retry(name):
+                self._host.retry(name)
             case follower.RestartQuery():
                 self._tasks.start_soon(self._answer_restart_query, output)
             case follower.Restart(name, link, number):

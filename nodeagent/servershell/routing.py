@@ -113,6 +113,9 @@ class Router:
             return [events.WakeDormantWorker(worker.name), *self.respond(request)]
         if worker is None or worker.link is None or worker.is_being_replaced:
             return self.respond(request, requests.NO_NODE)
+        if order is not None and order.is_retry:
+            owner = requests.Requester(request.link, request.id)
+            return list(self.asks.ask(owner, worker.link, operations.RETRY.name, "", role.encode(), now))
         if order is not None:
             worker.restart_orders[role] = f"{order.number.generation}.{order.number.term}.{order.number.count}"
         is_outdated = worker.adopted and node_refresh.is_outdated(worker)

@@ -66,8 +66,8 @@ class NodeProcess(process.Process):
         match output:
             case follower.Configure(view, wanted):
                 self._configure(view, wanted)
-            case follower.Retry():
-                self.act(self._roles.handle(events.Retry(), self.now))
+            case follower.Retry(name):
+                self.act(self._roles.handle(events.Retry(name), self.now))
             case follower.Restart(name, link, number):
                 self.act(self._roles.handle(events.Restart(name), self.now))
                 self.act(self.machine.answer(link, number, ""))

@@ -224,6 +224,27 @@ class Rollback(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
     """Withdraw the staged release if `to` has the active document or section; see `HistoryView.back_from_staged`."""
 
 
+class RetriedRole(msgspec.Struct, frozen=True):
+    """A role that has failed with the parameters of a release."""
+
+    role: str
+    server: str
+    site: str
+
+
+class Retry(msgspec.Struct, frozen=True):
+    """What a repeated apply tries again."""
+
+    roles: tuple[RetriedRole, ...] = ()
+    """The roles that try their failed parameters again now."""
+    waiting: tuple[RetriedRole, ...] = ()
+    """Their replicas that have failed too, and keep serving with earlier parameters. Once `roles` are ready, restart
+    these roles in turn, or repeat the request.
+    """
+    releases: tuple[str, ...] = ()
+    """The ids of the stopped releases that continue."""
+
+
 class Applied(msgspec.Struct, frozen=True):
     """The result of an apply. If `unchanged` is set, the document was already active and no rollout was started.
     `traceparent` identifies the rollout in the caller's trace.
@@ -258,6 +279,8 @@ class Applied(msgspec.Struct, frozen=True):
     """
     only_ends_rollout: bool | msgspec.UnsetType = msgspec.UNSET
     """Set in a part that only ends an application's rollout before a joint release. It has no `rollout` to wait for."""
+    retry: Retry | msgspec.UnsetType = msgspec.UNSET
+    """Set if the request repeats a document that has failed."""
 
 
 class WaitRollout(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

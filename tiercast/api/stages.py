@@ -288,6 +288,8 @@ class StagesView(msgspec.Struct, frozen=True):
     """The applications that take part in the rollout, or nothing for the whole system."""
     current_revision: int = 0
     """As `Release.current_revision`. `version` is later if another change has passed the rollout's active revision."""
+    notes: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
+    """Which failed roles are tried again, and which are not. Only the response to a retry has this field."""
 
 
 class Confirm(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

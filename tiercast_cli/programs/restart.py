@@ -146,6 +146,10 @@ class RollingRestart:
             self._console.message(f"not restarted: {wording.listing((target.role for target in remaining), 10)}")
         return code or (exits.Exit.INTERRUPTED if self._interrupted else exits.Exit.OK)
 
+    def run_after(self, started: Sequence[fleet.Target], targets: Sequence[fleet.Target]) -> exits.Exit:
+        """Wait for roles that are already restarting, and then restart the targets one at a time."""
+        return self._wait(started, self._console.clock.monotonic()) or self.run(targets, 1)
+
     def _start_batch(self, remaining: list[fleet.Target], size: int) -> tuple[list[fleet.Target], exits.Exit]:
         """Restart roles from the front of `remaining`, and remove them from that list. Stop when `size` roles are
         restarting or a request fails. Return the restarting roles and an exit code.

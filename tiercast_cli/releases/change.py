@@ -12,8 +12,9 @@ from tiercast.api import base
 from tiercast.api import prepare as api_prepare
 from tiercast.common import durations, wording
 from tiercast.connection import api_client, waiting
-from tiercast_cli.console import exits, polling, rollout_wait, session, sources, stages_wait
+from tiercast_cli.console import exits, fleet, polling, rollout_wait, session, sources, stages_wait
 from tiercast_cli.console.output import findings, plan_text, printing, releases, rollouts
+from tiercast_cli.programs import restart
 from tiercast_cli.releases import in_steps, migration_wait, plan, prepared, review, rollout_options
 from tiercast_core.support import trace_context
 
@@ -184,12 +185,25 @@ class ChangeSubmitter:
         """
         self._applications = applied.applications
         try:
+            self._retry_waiting_replicas(applied)
             return self._wait_by_kind(answer, applied)
         except errors.TiercastError:
             if not applied.unchanged:  # the error alone would suggest that nothing has changed
                 command = f"tiercast rollout{releases.app_option_text(applied.applications)}"
                 self._console.message(f"{_release_name(applied)} was accepted; follow it with `{command}`")
             raise
+
+    def _retry_waiting_replicas(self, applied: base.Applied) -> None:
+        """Let the replicas of a repeated release take their turns. The state of the rollout then shows the result."""
+        retry, choice = applied.retry, self._choice
+        if retry and retry.waiting and not choice.dry_run and choice.level is not rollout_wait.Level.NONE:
+            started, waiting = (
+                [fleet.Target(one.role, one.server, one.site, "") for one in roles]
+                for roles in (retry.roles, retry.waiting)
+            )
+            rolling = restart.RollingRestart(self._console, self._client, choice.timeout, fleet.SkippedRoles())
+            if rolling.run_after(started, waiting) is exits.Exit.INTERRUPTED:
+                raise KeyboardInterrupt
 
     def _wait_by_kind(self, answer: api_client.Answer, applied: base.Applied) -> int:
         if applied.only_ends_rollout:

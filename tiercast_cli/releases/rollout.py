@@ -126,6 +126,8 @@ def _send_action(action: api_stages.Action, request: dict[str, object], form: st
         console.message(f"{on} may now restart, even if that leaves its site without a replica")
     if action == "pause":
         _warn_about_offline_sites(console, response)
+    for note in response.as_(api_stages.StagesView).notes or ():
+        console.message(note)
     _print_forecast(console, response)
     return _print(console, response, form)
 
@@ -162,7 +164,7 @@ def _print_forecast(console: session.Session, response: api_client.Answer) -> No
 _ACTIONS: tuple[tuple[api_stages.Action, str], ...] = (
     ("pause", "Pause every unfinished release. Servers that already run a release keep it."),
     ("resume", "Continue the paused releases."),
-    ("retry", "Continue the releases that have stopped. Failed servers get one minute to recover."),
+    ("retry", "Try the failed roles again, and continue the releases that have stopped."),
     ("skip", "Stop waiting for whatever currently delays the rollout."),
     ("abort", "Undo one release, and keep the changes that have passed it."),
 )

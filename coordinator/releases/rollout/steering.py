@@ -5,6 +5,7 @@ confirm.
 import msgspec
 
 from coordinator.releases.revisions import progress_views
+from coordinator.releases.rollout import retries
 from coordinator.releases.rollout.actions import controller, engine, transaction, undo_notes, undo_plans
 from coordinator.releases.rollout.planning import (
     guards,
@@ -45,6 +46,32 @@ async def steer(ctx: context.RequestContext, caller: context.Caller, request: st
     """
     if request.dry_run and (request.action != "abort" or request.now):
         raise errors.UsageError("only the action abort has a dry run")
+    if request.action == "retry":
+        return await _retry(ctx, caller, request)
+    return await _steer(ctx, caller, request)
+
+
+async def _retry(ctx: context.RequestContext, caller: context.Caller, request: stages.Steer) -> stages.StagesView:
+    """Continue the stopped releases, and let the failed roles try their parameters again. A release that has reached
+    all of its servers has not stopped, but its roles can have failed too.
+    """
+    await team_limits.check_steering(ctx, caller, request)
+    chosen = await _tracks_to_steer(ctx, request)
+    is_for_all = caller.team is None and not (request.application or request.revision)
+    attempt = await retries.for_tracks([tracks.context_for_track(ctx, tracks.JOINT), *chosen] if is_for_all else chosen)
+    notes = (*retries.describe(attempt.retry), *attempt.notes)
+    is_stopped = any(one.state is State.STOPPED for own in chosen for one in own.state.latest_rollout.unfinished)
+    is_named = selection.matches_revision(views.select_rollout(chosen[0], any_kind=request.any_kind), request.revision)
+    if is_stopped or request.now or not (notes and is_named):
+        await _steer(ctx, caller, request)
+    elif not attempt.retry.roles:
+        raise errors.RefusedError("; ".join(notes))
+    notes += await retries.carry_out(ctx, caller, attempt.retry)
+    view = await views.current(chosen[0], any_kind=request.any_kind, application=request.application)
+    return msgspec.structs.replace(view, notes=notes or msgspec.UNSET)
+
+
+async def _steer(ctx: context.RequestContext, caller: context.Caller, request: stages.Steer) -> stages.StagesView:
     async with ctx.lock_for_change():
         await team_limits.check_steering(ctx, caller, request)
         chosen = await _tracks_to_steer(ctx, request)

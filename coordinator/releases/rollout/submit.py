@@ -13,7 +13,7 @@ from coordinator.releases.artifacts import pinning
 from coordinator.releases.migration import plan_pages
 from coordinator.releases.revisions import document_source, returning, reverts, secret_pins, section_history
 from coordinator.releases.revisions import plan as planning
-from coordinator.releases.rollout import proposing, repairs, starting
+from coordinator.releases.rollout import proposing, repairs, retries, starting
 from coordinator.releases.rollout.actions import transaction
 from coordinator.releases.rollout.planning import (
     conditions,
@@ -45,7 +45,11 @@ async def apply(ctx: context.RequestContext, caller: context.Caller, arguments: 
     change.
     """
     async with section_files.locate_errors(ctx, arguments.application, arguments.source):
-        return await submit(ctx, caller, _change_request(caller, arguments, source=arguments.source))
+        response = await submit(ctx, caller, _change_request(caller, arguments, source=arguments.source))
+    for part in () if arguments.dry_run else response.parts or (response,):
+        if part.retry and (warnings := await retries.carry_out(ctx, caller, part.retry)):
+            response = msgspec.structs.replace(response, warnings=(*response.warnings, *warnings))
+    return response
 
 
 async def rollback(ctx: context.RequestContext, caller: context.Caller, arguments: base.Rollback) -> base.Applied:
@@ -271,6 +275,12 @@ async def _start(caller: context.Caller, part: routing.ReleasePart) -> base.Appl
     overwrites.check(proposal)  # last, so that `--overwrite` is never suggested for a change that is rejected anyway
     if part.only_ends_rollout:  # the next part supersedes the track's last rollout
         response = msgspec.structs.replace(response, rollout="", only_ends_rollout=True)
+    attempt = await retries.for_apply(ctx, proposal)
+    response = msgspec.structs.replace(
+        response,
+        retry=msgspec.UNSET if attempt.retry == base.Retry() else attempt.retry,
+        warnings=(*response.warnings, *retries.describe(attempt.retry), *attempt.notes),
+    )
     return await _commit_unless_dry_run(built.txn, part.change, response)
 
 

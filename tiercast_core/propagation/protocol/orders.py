@@ -38,6 +38,8 @@ class Order(msgspec.Struct, frozen=True, array_like=True):
     """The boot counter of the server agent, as known to the coordinator."""
     number: CommandSequenceNumber
     role: names.RoleName
+    is_retry: bool = False
+    """Whether the role only tries its failed parameters again. It then keeps running if it rejects them."""
 
 
 STORE_KIND = "store-order"

@@ -25,6 +25,20 @@ def apply_and_wait(world, shop):
     world.document = wanted if shop == "works" else before
 
 
+@registry.action(weight=0, cause=("gone", "present"), command=("apply", "retry"), options=("",))
+def try_again(world, cause, command, options):
+    """Repeat the release that has failed last. If its `cause` is gone, the same version of the shop now works."""
+    failed = next(one for one in reversed(world.records.requests) if one.kind == "apply")
+    if cause == "gone":
+        world.records.broken_versions.clear()
+        world.notes.pop(programs.FAILURES, None)
+    words = ("rollout", "retry") if command == "retry" else ("apply", world.write(failed.document), "--yes")
+    for server in world.servers.values():
+        world.disturb("handover", server, 60)
+    _expect_exit(world.tiercast(*words, *options.split()), FAILED if (cause, command) == ("present", "apply") else 0)
+    world.document = failed.document
+
+
 @registry.action(weight=0, site=registry.site)
 def rotate_and_wait(world, site):
     name, number = document.password_name(world.document, "shop", site), world.number
