@@ -6,15 +6,17 @@ revisions changed a setting and the document resets that setting, the result nam
 
 Each application has its own search, because a file can be current in one section and outdated in another. That search
 stops only at a revision that has edited the application's section.
+
+This module compares compiled documents. `undone_source` adds the edits that only the source shows.
 """
 
 import functools
 import itertools
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 
 import anyio.to_thread
 
-from coordinator.releases.revisions import document_source, kept_source, plan, section_history
+from coordinator.releases.revisions import document_source, kept_source, plan, section_history, undone_source
 from coordinator.request import context, rollout_history, tracks
 from tiercast.common import wording
 from tiercast_core import names
@@ -55,7 +57,8 @@ async def _describe(
     ctx: context.RequestContext, document: document_source.Prepared, difference: diff.Difference | None
 ) -> Mapping[int, str]:
     found: dict[int, tuple[undone.Place, ...]] = {}
-    for application in await _edited_applications(ctx, document) or ("",):
+    is_changed = document.digest != ctx.state.content.digest
+    for application in (await _edited_applications(ctx, document) or ("",)) if is_changed else ():
         searched = await _find_undone_changes(ctx, document, application)
         found |= {number: one.undone for number, one in searched.items() if one.undone}
     roles = renames.merge_renames(difference).roles if found and difference else ()
@@ -78,8 +81,11 @@ async def _describe(
             omitted,
             has_new_template,
         ):
-            result[number] = _describe_revision(ctx, number, confirmed)
-    return result
+            result[number] = _describe_revision(ctx, number, map(undone.format_path, confirmed))
+    for number, paths in (await undone_source.find(ctx, document, found, LOOKED_AT + PASSED)).items():
+        if number in ctx.state.records:
+            result[number] = _describe_revision(ctx, number, paths)
+    return dict(sorted(result.items(), reverse=True))
 
 
 async def declared_templates(texts: kept_source.Texts) -> frozenset[str]:
@@ -185,10 +191,10 @@ def _mark_undone(known: undone.UndonePaths, restored: frozenset[undone.Place]) -
     )
 
 
-def _describe_revision(ctx: context.RequestContext, number: int, places: tuple[undone.Place, ...]) -> str:
+def _describe_revision(ctx: context.RequestContext, number: int, paths: Iterable[str]) -> str:
     record = ctx.state.records[number]
     suffix = f" ({record.message})" if record.message else ""
-    listed = wording.listing(map(undone.format_path, places), NAMED)
+    listed = wording.listing(paths, NAMED)
     subject = f"the change of revision {number} by {record.author}{suffix}"
     if record.author == context.COORDINATOR:  # its message is a failure's cause, or describes a migration's step
         subject = f"the automatic change of revision {number}"

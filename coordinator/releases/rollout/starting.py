@@ -5,10 +5,11 @@ import functools
 import itertools
 from collections.abc import Iterator
 
+import anyio.to_thread
 import msgspec
 
 from coordinator.releases.migration import plan_pages
-from coordinator.releases.revisions import document_source, kept_source, secret_pins, undone
+from coordinator.releases.revisions import document_source, kept_source, secret_pins, undone, undone_source
 from coordinator.releases.revisions import plan as planning
 from coordinator.releases.rollout.actions import engine, owed_records, transaction, undo_notes
 from coordinator.releases.rollout.planning import conditions, guards, strategy, team_limits
@@ -21,7 +22,7 @@ from tiercast.api import base, forecast_text
 from tiercast.api import forecast as forecast_types
 from tiercast.common import redaction, wording
 from tiercast_core.document import expansion, model, topology
-from tiercast_core.document.changes import diff, rendering, transition, zero_counts
+from tiercast_core.document.changes import diff, rendering, source_edits, transition, zero_counts
 from tiercast_core.propagation.protocol import restarts
 from tiercast_core.support import trace_context
 
@@ -188,7 +189,9 @@ def plan_text(proposal: request.Proposal, difference: str) -> str:
     running = proposal.running
     if running is not None and proposal.applications and proposal.is_unchanged and proposal.ends_rollout:
         return f"this change ends {guards.describe(running)}"
-    return SOURCE_ONLY if proposal.stores_only_source else difference
+    if not proposal.stores_only_source:
+        return difference
+    return "\n".join((*difference.split("\n")[:-1], SOURCE_ONLY))  # instead of the summary of the compiled documents
 
 
 def _describe_pin(path: tuple[str, ...], value: object) -> str:
@@ -201,12 +204,35 @@ def _describe_pin(path: tuple[str, ...], value: object) -> str:
 async def plan_for_display(
     ctx: context.RequestContext, plan: transition.Plan, document: document_source.Prepared
 ) -> transition.Plan:
-    """Return the plan of a change to `document` in the terms of its source; see `zero_counts`."""
-    if not zero_counts.has_candidates(plan.difference):
+    """Return the plan of a change to `document` in the terms of its source; see `zero_counts`. If the source has edits
+    that the compiled document does not show, the plan includes the difference of the text.
+    """
+    has_candidates, difference = zero_counts.has_candidates(plan.difference), plan.difference
+    if not (has_candidates or kept_source.is_source(document.texts)):
         return plan
     active = await kept_source.files_of_revision(ctx, ctx.state.version.revision)
-    old, new = [await undone.declared_templates(texts) for texts in (active, document.texts)]
-    return msgspec.structs.replace(plan, difference=zero_counts.for_display(plan.difference, old, new))
+    if has_candidates:
+        old, new = [await undone.declared_templates(texts) for texts in (active, document.texts)]
+        difference = zero_counts.for_display(difference, old, new)
+    if await _has_hidden_edit(ctx, plan, active, document):
+        text = diff.Change("source", kept_source.concatenate(active), kept_source.concatenate(document.texts))
+        difference = msgspec.structs.replace(difference, settings=(text, *difference.settings))
+    return plan if difference is plan.difference else msgspec.structs.replace(plan, difference=difference)
+
+
+async def _has_hidden_edit(
+    ctx: context.RequestContext, plan: transition.Plan, active: kept_source.Texts, document: document_source.Prepared
+) -> bool:
+    are_sources = kept_source.is_source(active) and kept_source.is_source(document.texts)
+    if not (are_sources and kept_source.contents_differ(active, document.texts)):
+        return False
+    if plan.verdict == "unchanged":
+        return document.has_new_source
+    if any(one.rule == undone.RULE for one in plan.warnings):
+        return True
+    compiled = {*ctx.state.document.templates, *document.document.templates}
+    old, new = map(undone_source.as_source, (active, document.texts))
+    return await anyio.to_thread.run_sync(source_edits.has_hidden_edit, old, new, compiled)
 
 
 async def response_with_plan(

@@ -4,6 +4,7 @@ import json
 
 import msgspec
 import pytest
+import yaml
 
 from coordinator.releases.rollout.planning import overwrites
 from coordinator.state import state
@@ -68,6 +69,59 @@ async def test_a_new_value_an_own_change_and_a_rollback_are_no_conflict(company)
     assert await company.send("2", "1") == ""
     assert await company.send("4", "1", by_bob=True) == ""
     await company.answer(V.ROLLBACK, base.Rollback())
+
+
+SPARE = {"roles": {"spare": {"type": "process", "params": {"command": ["/bin/spare"]}}}, "structure": {"a": ["spare"]}}
+HIDDEN_EDITS = {
+    "template": ({"site_templates": {"spare": SPARE}}, "", "/bin/spare"),
+    "variable": ({"variables": {"spare": "unused"}}, "", "spare: unused"),
+    "comment": ({}, "# Ask Bob before you remove a site.\n", "Ask Bob"),
+}
+
+
+async def edit(company, text, *, by_bob=False, **fields):
+    request = base.Apply(source=two_teams.files(text), **fields)
+    code, response = await company.world.ask(
+        company.mic, V.APPLY, request, **({"token": company.bob} if by_bob else {})
+    )
+    await company.run(4)
+    return code, response
+
+
+@pytest.mark.parametrize("kind", HIDDEN_EDITS)
+@pytest.mark.parametrize(
+    ("bobs_shop", "own_shop"),
+    [("1", "1"), ("1", "2"), ("2", "3"), ("2", "2")],
+    ids=["same", "other", "replaced", "merged"],
+)
+async def test_an_outdated_file_does_not_drop_an_edit_that_alters_no_role(company, kind, bobs_shop, own_shop):
+    change, comment, line = HIDDEN_EDITS[kind]
+    text = comment + two_teams.source(bobs_shop, "1", change, is_declared=company.is_declared)
+    assert (await edit(company, text, by_bob=True))[0] == ""
+    planned = await company.answer(V.PLAN, base.Plan(source=two_teams.files(company.source(own_shop, "1"))))
+    assert [one["author"] for one in planned["overwrites"]] == ["bob"]
+    assert any(one.strip().startswith("-") and line in one for one in planned["text"].splitlines())
+    assert any(line in one for text in planned["plan"]["difference"]["texts"] for one in text["lines"])
+    assert await company.send(own_shop, "1") == "conflict"
+    assert await company.send(own_shop, "1", overwrite=True) == ""
+
+
+async def test_a_current_file_may_reformat_rename_and_later_remove_the_template_of_another_account(company):
+    def with_template(shop, name):
+        return two_teams.source(shop, "1", {"site_templates": {name: SPARE}}, is_declared=company.is_declared)
+
+    assert (await edit(company, with_template("1", "spare"), by_bob=True))[0] == ""
+    as_json = json.dumps(yaml.safe_load(with_template("2", "spare")))
+    assert (await edit(company, as_json, dry_run=True))[0] == ""
+    assert (await edit(company, with_template("2", "reserve")))[0] == ""
+    assert await company.send("2", "1") == ""
+
+
+async def test_a_plan_shows_the_text_only_if_it_has_an_edit_that_no_role_shows(company):
+    for change, is_shown in (({}, False), ({"site_templates": {"spare": SPARE}}, True)):
+        text = two_teams.source("2", "1", change, is_declared=company.is_declared)
+        planned = await company.answer(V.PLAN, base.Plan(source=two_teams.files(text)))
+        assert ("source" in [one["path"] for one in planned["plan"]["difference"]["texts"]]) == is_shown
 
 
 async def test_own_later_changes_do_not_hide_that_of_another_account(company):

@@ -70,6 +70,14 @@ def test_refused_parameters_leave_the_last_good_running_and_are_not_tried_again(
     assert node.says() == (4, "ready", "ok", "")
 
 
+def test_a_retry_of_one_role_ends_the_report_of_its_failure() -> None:
+    node = Node().running(a=1)
+    node.feed(configured(2, wanted(a=2)), events.RoleRefused(ONE, "params", "no"))
+    assert node.feed(events.Retry("another")) == []
+    assert node.feed(events.Retry(ONE)) == [events.Apply(ONE, wanted(a=1), wanted(a=2))]
+    assert node.says() == (2, "accepted", "ok", "")
+
+
 def test_a_retry_tries_refused_parameters_again() -> None:
     node = Node().running(a=1)
     node.feed(configured(2, wanted(a=2)), events.RoleRefused(ONE, "params", "no"))
