@@ -196,3 +196,18 @@ async def test_the_rollout_page_shows_each_rollout_and_only_the_affected_sites(a
         await confirm(page, "restart")
         await mic_world.until(lambda: any(one.ignores_window for one in chain.mic.ctx.state.rollouts_in_progress))
         assert person.wrong == []
+
+
+async def test_an_older_copy_shows_the_text_that_it_would_drop_and_asks(anyio_backend):
+    older = simulated_chain.with_applications(2)
+    async with simulated_chain.running(2, older) as chain, browser.opened(chain) as person:
+        await chain.apply(f"# The banner is agreed with marketing.\n{older}")
+        await person.login()
+        await person.go("change")
+        page, edited = person.page, simulated_chain.with_applications(2, banner="sale")
+        upload = {"name": "chain.yaml", "mimeType": "", "buffer": edited.encode()}
+        await page.get_by_label("Files to upload").set_input_files(upload)
+        await page.get_by_role("button", name="Plan").click()
+        await expect(page.get_by_role("cell", name="# The banner is agreed with marketing.")).to_be_visible()
+        await page.get_by_role("button", name="Apply").click()
+        await expect(page.get_by_role("dialog")).to_contain_text("would be undone: comments")

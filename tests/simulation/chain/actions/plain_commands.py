@@ -2,7 +2,7 @@
 
 from tests.simulation.chain import document, programs, registry
 from tests.simulation.chain.actions import changes
-from tests.simulation.chain.records import BrokenPromiseError
+from tests.simulation.chain.records import BrokenPromiseError, Steering
 from tests.simulation.linux.kernel import KERNEL
 
 FAILED = 5
@@ -33,8 +33,7 @@ def try_again(world, cause, command, options):
         world.records.broken_versions.clear()
         world.notes.pop(programs.FAILURES, None)
     words = ("rollout", "retry") if command == "retry" else ("apply", world.write(failed.document), "--yes")
-    for server in world.servers.values():
-        world.disturb("handover", server, 60)
+    world.records.steerings.append(Steering("retry", KERNEL.now))
     _expect_exit(world.tiercast(*words, *options.split()), FAILED if (cause, command) == ("present", "apply") else 0)
     world.document = failed.document
 

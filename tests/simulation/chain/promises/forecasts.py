@@ -151,7 +151,7 @@ def _check_announced(records, entries, unseen, run):
         for entry in entries
         if (entry.role, entry.server) == (run.role, run.server) and entry.request.at <= run.stopped_at
     ]
-    if _follows_fault(records, run):
+    if _follows_fault(records, run) or _is_tried_again(records, run):
         return
     valid = [entry for entry in own if _is_in_force(records, entry, run)]
     if timely := next((entry for entry in valid if _is_due(records, entry, run)), None):
@@ -301,6 +301,13 @@ def _follows_fault(records, run):
     else:
         faults = records.disturbed(since, server=run.server, only={"handover", "stop", "crash", "expel"})
     return any(one.began_at <= run.stopped_at for one in faults)
+
+
+def _is_tried_again(records, run):
+    """Return whether a program that had fallen back was stopped because the operator has repeated its release."""
+    times = [one.at for one in records.steerings if one.how == "retry"]
+    times += [one.at for one in records.accepted() if one.announces("trying the failed parameters of")]
+    return _has_fallen_back(records, run) and any(run.started_at <= at <= run.stopped_at for at in times)
 
 
 def _unseen(records):
