@@ -1,10 +1,11 @@
 """`tiercast bench pages`: measures the web UI of a large system in a browser.
 
 The benchmark reports the time until the first data appears, the number of DOM elements, the bytes downloaded, the
-frame rate while servers change state, and the typing latency in the editor.
+frame rate while servers change state, the typing latency in the editor, and the time to load the UI over a slow line.
 """
 
 import asyncio
+import collections
 import contextlib
 import importlib.util
 import shutil
@@ -34,6 +35,7 @@ FRAMES = """seconds => new Promise(done => {
 
 FRAME = "new Promise(done => requestAnimationFrame(() => setTimeout(done)))"
 KEYS = 20
+LINE_MS = 80  # the round trip from a branch or a home office
 
 
 @click.command()
@@ -69,7 +71,7 @@ def pages(servers: int, sites: int, changes: int, runs: int, output: str) -> Non
 
 def _find_chromium() -> str:
     """Return the path of the installed browser. Raises `UsageError` if the browser or its driver is missing."""
-    path = shutil.which("chromium") or shutil.which("google-chrome")
+    path = shutil.which("chromium") or shutil.which("chromium-headless-shell") or shutil.which("google-chrome")
     if path is None or importlib.util.find_spec("playwright") is None:
         raise errors.UsageError(
             "Chromium or the Python package playwright is not installed",
@@ -117,6 +119,7 @@ async def _measure(servers: int, sites: int, changes: int, runs: int) -> dict[st
             quiet = await page.evaluate(FRAMES, 2)
             busy = await _while_changing(system, page, changes)
             typed = await _typing(page, base_url)
+            loads = await _loading(page, base_url, runs)
     return {
         "first_data_ms": statistics.median(first),
         "all_servers_ms": statistics.median(whole),
@@ -126,7 +129,29 @@ async def _measure(servers: int, sites: int, changes: int, runs: int) -> dict[st
         "frames_changing": busy["rate"],
         "longest_frame_ms": busy["longest"],
         "key_ms": typed,
-    }
+    } | loads
+
+
+async def _loading(page: Any, base_url: str, runs: int) -> dict[str, float]:  # noqa: ANN401 playwright is imported late
+    """Measure a visit with an empty cache and a reload over a slow line, in turns, and count their requests."""
+    tab = await page.context.new_page()
+    protocol, requests = await page.context.new_cdp_session(tab), list[str]()
+    protocol.on("Network.responseReceivedExtraInfo", requests.append)  # not sent for a file from the cache
+    await protocol.send("Network.enable")
+    line = {"offline": False, "latency": LINE_MS, "downloadThroughput": -1, "uploadThroughput": -1}
+    await protocol.send("Network.emulateNetworkConditions", line)
+    await tab.goto(f"{base_url}#/history")
+    samples = collections.defaultdict[str, list[float]](list)
+    for name in ("first_visit", "reload") * runs:
+        if name == "first_visit":
+            await protocol.send("Network.clearBrowserCache")
+        requests.clear()
+        begun = time.perf_counter()
+        await tab.reload()
+        await tab.get_by_role("heading", name="History").wait_for()
+        samples[f"{name}_ms"].append((time.perf_counter() - begun) * 1000)
+        samples[f"{name}_requests"].append(len(requests))
+    return {name: statistics.median(values) for name, values in samples.items()}
 
 
 async def _record_response_sizes(page: Any) -> list[int]:  # noqa: ANN401 playwright is imported late

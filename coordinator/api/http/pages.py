@@ -1,5 +1,5 @@
-"""Serves the web UI's files from memory. Each file's ETag is its digest, so browsers can revalidate their cached
-copies.
+"""Serves the web UI's files from memory. The index page refers to them under a digest of all files, so a browser keeps
+them until an upgrade changes that path, and a reload requests only the index page.
 
 Only the files that are installed with the package, and one generated module, are served. No file system path is ever
 built from a request.
@@ -36,6 +36,9 @@ _TYPES = {
     ".svg": "image/svg+xml",
 }
 
+_FOREVER = "public, max-age=31536000, immutable"
+_DIGEST_CHARACTERS = 16
+_PATH = re.compile(rf"(?:(?P<digest>[0-9a-f]{{{_DIGEST_CHARACTERS}}})/)?(?P<name>.*)", re.DOTALL)
 _GZIP = re.compile(r"\bgzip\b(?!\s*;\s*q=0(\.0*)?\s*(,|$))", re.IGNORECASE)
 _File = tuple[str, str, bytes, bytes]
 """A file's media type, ETag, content and gzip-compressed content."""
@@ -46,20 +49,27 @@ class WebUiFiles:
 
     def __init__(self) -> None:
         folder = importlib.resources.files("coordinator.api") / "pages"
-        self._files: Mapping[str, _File] = {
-            item.name: _read(item.name, item.read_bytes())
-            for item in folder.iterdir()
-            if pathlib.PurePath(item.name).suffix in _TYPES
-        } | {TABLES: _read(TABLES, _ui_constant_tables())}
+        installed = (item for item in folder.iterdir() if pathlib.PurePath(item.name).suffix in _TYPES)
+        bodies = {item.name: item.read_bytes() for item in installed} | {TABLES: _ui_constant_tables()}
+        files = {name: _read(name, body) for name, body in bodies.items()}
+        tags = json.dumps({name: tag for name, (_, tag, _, _) in files.items()}, sort_keys=True)
+        self._digest = hashlib.sha256(tags.encode()).hexdigest()[:_DIGEST_CHARACTERS]
+        index = bodies[INDEX].replace(b'"/pages/', f'"/pages/{self._digest}/'.encode())
+        self._files: Mapping[str, _File] = files | {INDEX: _read(INDEX, index)}
 
-    def respond(self, request: web.Request, name: str) -> web.Response:
-        """Serve one file of the web UI. Raises `HTTPNotFound` if there is no such file."""
-        if name not in self._files:
+    def respond(self, request: web.Request, path: str) -> web.Response:
+        """Serve one file of the web UI. Raises `HTTPNotFound` if there is no such file.
+
+        A page that was opened before an upgrade asks for files under another digest. It gets the current files, which
+        the browser must not keep under that path.
+        """
+        match = _PATH.fullmatch(path)
+        if match is None or (name := match["name"]) not in self._files:
             raise web.HTTPNotFound
         kind, tag, body, compressed = self._files[name]
         headers = {
             hdrs.ETAG: tag,
-            hdrs.CACHE_CONTROL: "no-cache",
+            hdrs.CACHE_CONTROL: _FOREVER if match["digest"] == self._digest else "no-cache",
             hdrs.CONTENT_SECURITY_POLICY: POLICY,
             hdrs.VARY: hdrs.ACCEPT_ENCODING,
         }

@@ -108,7 +108,7 @@ def application(  # noqa: PLR0913 what the process gives the HTTP side, each by 
         app.router.add_route(route.method, route.path, respond, expect_handler=_defer_continue)
     web_ui = pages.WebUiFiles()
     app.router.add_get("/", functools.partial(_serve_index, web_ui, index_page.text()))
-    app.router.add_get("/pages/{name}", functools.partial(_serve_ui_file, web_ui))
+    app.router.add_get("/pages/{name:.+}", functools.partial(_serve_ui_file, web_ui))
     app.router.add_get("/docs", manual.add_trailing_slash)
     app.router.add_get("/docs/{page:.*}", manual.Manual(manual.FOLDER).respond)
     if admin:

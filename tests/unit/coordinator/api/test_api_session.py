@@ -1,6 +1,7 @@
 """Sessions of the pages: whose token counts when, and what a forged request gets."""
 
 import json
+import re
 
 import pytest
 from aiohttp import test_utils
@@ -10,6 +11,7 @@ from tests.support import fake_mic, mic_world
 from tiercast.api import base
 from tiercast.common import clock
 from tiercast_core.host import metrics
+from tiercast_core.support import states
 
 TOKEN = "tca_0123456789ab_" + "5" * 64
 STATUS = "/api/admin/v1/cfg/status"
@@ -155,6 +157,19 @@ async def test_no_answer_to_a_login_repeats_what_was_sent(page, body):
     answer = await page.ask("POST", "/session", body)
     assert answer.status == 400
     assert "hidden" not in await answer.text()
+
+
+@pytest.mark.anyio
+async def test_a_browser_keeps_the_files_of_the_web_ui_until_their_digest_changes(client, monkeypatch):
+    index = await client.get("/", headers={"Accept": "text/html"})
+    (folder,) = set(re.findall(r'"(/pages/[^"]*/)', await index.text()))
+    assert index.headers["Cache-Control"] == "no-cache"
+    assert "immutable" in (await client.get(f"{folder}dom.js")).headers["Cache-Control"]
+    outdated = await client.get("/pages/0123456789abcdef/dom.js")
+    assert (outdated.status, outdated.headers["Cache-Control"]) == (200, "no-cache")
+    monkeypatch.setattr(states, "OFFLINE", ("gone",))
+    changed = pages.WebUiFiles().respond(test_utils.make_mocked_request("GET", "/"), pages.INDEX)
+    assert folder not in changed.text
 
 
 @pytest.mark.anyio
