@@ -15,6 +15,7 @@ import itertools
 from collections.abc import Iterable, Iterator, Mapping
 
 import anyio.to_thread
+import msgspec
 
 from coordinator.releases.revisions import document_source, kept_source, plan, section_history, undone_source
 from coordinator.request import context, rollout_history, tracks
@@ -41,21 +42,28 @@ class _NarrowedDocuments:
         self.bodies: Mapping[names.Digest, bytes] = {}
 
 
-async def describe(
+class Undone(msgspec.Struct, frozen=True):
+    """The recent changes that a new document would partly or wholly undo."""
+
+    sentences: Mapping[int, str] = {}
+    """A sentence for each such revision."""
+    is_in_source: bool = False
+    """Whether only the source shows some of them."""
+
+
+async def find(
     ctx: context.RequestContext, document: document_source.Prepared, difference: diff.Difference | None = None
-) -> Mapping[int, str]:
-    """Return a sentence for each recent revision whose changes the new document would partly or wholly undo.
-    `difference` shows which roles the new document renames.
-    """
+) -> Undone:
+    """Return the recent changes that a new document would undo. `difference` shows which roles it renames."""
     if release_labels.current(document.document) != release_labels.current(ctx.state.document):
-        return {}  # an upgrade or its rollback starts from the active document, never from an outdated copy
+        return Undone()  # an upgrade or its rollback starts from the active document, never from an outdated copy
     inputs = (ctx.state.version, document.digest, document.texts)
-    return await plan.compute_cached(ctx, RULE, inputs, functools.partial(_describe, ctx, document, difference))
+    return await plan.compute_cached(ctx, RULE, inputs, functools.partial(_find, ctx, document, difference))
 
 
-async def _describe(
+async def _find(
     ctx: context.RequestContext, document: document_source.Prepared, difference: diff.Difference | None
-) -> Mapping[int, str]:
+) -> Undone:
     found: dict[int, tuple[undone.Place, ...]] = {}
     is_changed = document.digest != ctx.state.content.digest
     for application in (await _edited_applications(ctx, document) or ("",)) if is_changed else ():
@@ -82,10 +90,9 @@ async def _describe(
             has_new_template,
         ):
             result[number] = _describe_revision(ctx, number, map(undone.format_path, confirmed))
-    for number, paths in (await undone_source.find(ctx, document, found, LOOKED_AT + PASSED)).items():
-        if number in ctx.state.records:
-            result[number] = _describe_revision(ctx, number, paths)
-    return dict(sorted(result.items(), reverse=True))
+    in_source = await undone_source.find(ctx, document, found, LOOKED_AT + PASSED)
+    result |= {one: _describe_revision(ctx, one, in_source[one]) for one in in_source.keys() & ctx.state.records.keys()}
+    return Undone(dict(sorted(result.items(), reverse=True)), bool(in_source))
 
 
 async def declared_templates(texts: kept_source.Texts) -> frozenset[str]:

@@ -230,7 +230,7 @@ async def _add_overwrite_warnings(
     if not (is_changed or (document.has_new_source and not change.prepare_only)):
         return plan, ()
     goes_back = change.is_rollback or (named and not rollout_history.was_never_active(ctx, named))
-    changes = {} if goes_back else await undone.describe(ctx, document, plan.difference)
+    changes = {} if goes_back else (await undone.find(ctx, document, plan.difference)).sentences
     found = overwrites.find(ctx, caller, change, changes)
     warnings = (
         *(transition.RuleWarning(undone.RULE, one) for one in changes.values()),

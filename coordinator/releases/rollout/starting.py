@@ -228,7 +228,8 @@ async def _has_hidden_edit(
         return False
     if plan.verdict == "unchanged":
         return document.has_new_source
-    if any(one.rule == undone.RULE for one in plan.warnings):
+    is_undoing = any(one.rule == undone.RULE for one in plan.warnings)
+    if is_undoing and (await undone.find(ctx, document, plan.difference)).is_in_source:
         return True
     compiled = {*ctx.state.document.templates, *document.document.templates}
     old, new = map(undone_source.as_source, (active, document.texts))

@@ -36,7 +36,10 @@ class Source:
 
     @functools.cached_property
     def comments(self) -> frozenset[str]:
-        return frozenset(match[1] for line in self.lines if "#" in line and (match := _COMMENT.search(line)))
+        """The comments of the YAML files. In JSON, a `#` is always part of a string."""
+        files = (file for file in self.files if "#" in file[1] and not file[1].lstrip("\ufeff \t\r\n").startswith("{"))
+        lines = (line for file in files for line in section_index.lines(file) if "#" in line)
+        return frozenset(match[1] for line in lines if (match := _COMMENT.search(line)))
 
     @property
     def content(self) -> Mapping[str, Any]:
