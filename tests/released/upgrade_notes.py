@@ -16,7 +16,9 @@ class Correction(NamedTuple):
     """The words of CHANGELOG.md that name the change."""
 
 
-CORRECTIONS: tuple[Correction, ...] = ()
+CORRECTIONS: tuple[Correction, ...] = (
+    Correction("failed: rollout retry", (), {"exit": 0}, "try a failed release again"),
+)
 REMOVED_FIELDS = ("compatibility", "compatibility_modes", "is_mode_0_3", "is_mode_0_5", "outdated_servers")
 """The fields that responses no longer have. None of them was stored."""
 _DURATION = r"str (pattern ^(?:[0-9]{1,9}(?:\.[0-9]{1,6})?(?:ms|s|m|h|d))+$(?!\n))"
