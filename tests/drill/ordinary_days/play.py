@@ -64,7 +64,7 @@ class Day:
         """Start what the next event needs."""
 
     def meet(self, first):
-        raise NotImplementedError
+        """By default, the event is going on all the time."""
 
     def recover(self):
         """Undo what the event has left, after the command has ended."""
@@ -161,17 +161,11 @@ class Workers(Day):
         super().open()
         time.sleep(3 * program.WORKER_S)
 
-    def meet(self, _first):
-        pass
-
 
 class Slow(Day):
     """The program needs more than a minute to open its port, and has no probe."""
 
     replicas, options = 1, ("--start", "65")
-
-    def meet(self, _first):
-        pass
 
 
 class SlowShop(Slow):

@@ -153,8 +153,8 @@ class Queue:
         failed = [one for one in self._firsts.values() if self._has_failed(one)]
         if len(orderly := [one for one in failed if one.is_orderly]) > 1:
             others = (table.get(one) for one in self._askers - self._firsts.keys())
-            excused = orderly[:-1][: sum(1 for entry in others if entry and entry.ack.end)]
-            failed = [one for one in failed if one not in excused]
+            harmless = orderly[:-1][: sum(1 for entry in others if entry and entry.ack.end)]
+            failed = [one for one in failed if one not in harmless]
         return next(reversed(self._firsts.values())), failed
 
     def _find_first(
