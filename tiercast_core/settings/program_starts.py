@@ -15,9 +15,9 @@ from tiercast.settings import cache_file
 
 UNKNOWN_START_S: Final = 300.0  # for a program whose start has never been measured
 LATEST_PORT_S: Final = 600.0  # a port that is opened later than this is not part of the program's start
-LOOK_S: Final = 0.5  # the shortest time between two looks at the program's sockets
-RELOOK_S: Final = 2.0  # between the looks that a run with new values must pass
-MISSES: Final = 3  # this many looks in a row without a port count as a failure, as for a probe
+SCAN_S: Final = 0.5  # the shortest time between two scans of the program's sockets
+RESCAN_S: Final = 2.0  # between the scans that a run with new values must pass
+MISSES: Final = 3  # this many scans in a row without a port count as a failure, as for a probe
 NO_PORT: Final = "it listened on a TCP port before the restart, and now listens on none"
 
 
@@ -27,12 +27,12 @@ def name_start(*parts: object) -> str:
 
 
 class Starts:
-    """The starts of one program. The owner calls `on_look` whenever `look_at` has come, and before a planned stop."""
+    """The starts of one program. The owner calls `on_scan` whenever `scan_at` has come, and before a planned stop."""
 
     def __init__(self, stored: cache_file.LongestStart | None = None) -> None:
         self.longest = stored
         """The owner keeps this on disk."""
-        self.look_at = math.inf
+        self.scan_at = math.inf
         self._name, self._started_at, self._ready_at = "", math.inf, math.inf
         self._has_probe = self._has_listened = self._must_listen = self._has_port = False
         self._misses = 0
@@ -61,7 +61,7 @@ class Starts:
         self._name, self._started_at, self._ready_at, self._has_probe = name, now, math.inf, has_probe
         self._must_listen = self._has_listened and is_attempt and not has_probe
         self._has_port, self._misses = False, 0
-        self.look_at = math.inf if has_probe else now + LOOK_S
+        self.scan_at = math.inf if has_probe else now + SCAN_S
 
     def on_ready(self, now: float) -> None:
         """Record that the program is ready. Only the first call of a run has an effect."""
@@ -69,14 +69,14 @@ class Starts:
             self._ready_at = now
             self._measure(now)
 
-    def on_look(self, now: float, *, is_listening: bool) -> None:
+    def on_scan(self, now: float, *, is_listening: bool) -> None:
         """Record whether any process of the program listens on a TCP port."""
         if self._has_probe:
             return
         run_s = now - self._started_at
         self._must_listen = self._must_listen and now < self._ready_at + limits.PROBATION_S
         self._misses = 0 if is_listening else self._misses + 1
-        if is_listening and not self._has_port and self.look_at < math.inf:
+        if is_listening and not self._has_port and self.scan_at < math.inf:
             self._has_port = True
             self._measure(now)
         if is_listening:
@@ -84,11 +84,11 @@ class Starts:
         elif not self._must_listen and run_s >= self.timeout_s:
             self._has_listened = False
         if self._must_listen:
-            self.look_at = now + (RELOOK_S if self._has_port else LOOK_S)
+            self.scan_at = now + (RESCAN_S if self._has_port else SCAN_S)
         elif self._has_port or run_s >= LATEST_PORT_S:
-            self.look_at = math.inf
+            self.scan_at = math.inf
         else:  # most programs without a port never open one
-            self.look_at = now + max(LOOK_S, run_s / 4)
+            self.scan_at = now + max(SCAN_S, run_s / 4)
 
     def _measure(self, now: float) -> None:
         start = cache_file.LongestStart(self._name, math.ceil(now - self._started_at))

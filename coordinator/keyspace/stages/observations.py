@@ -14,6 +14,7 @@ import msgspec
 
 from tiercast.api import readers
 from tiercast.common import wording
+from tiercast_core.propagation.keys import reader_table
 
 NAME_CHARACTERS: Final = 64
 REJECTIONS: Final = frozenset({readers.REJECTED, readers.CALLBACK_FAILED})
@@ -61,6 +62,8 @@ class Observation(NamedTuple):
     """For how long a server may still list further programs, because it or the coordinator has just started."""
     ended_clients: Collection[bytes] = ()
     """The clients of the coordinator whose first process has ended with the change."""
+    departures: Sequence[reader_table.Departure] = ()
+    """How programs have ended on the hosts on which they have no process."""
     stopped: Collection[str] = ()
     """Those of `offline` that have announced their shutdown."""
     rescued: Mapping[str, str] = types.MappingProxyType({})

@@ -10,7 +10,9 @@ Invariants:
   same fault with the previous values.
 - An early stage passes only if each of its sites has a witness that has passed, and no witness so far is suspect.
 - A stage does not wait for its deadline if a program that nobody restarts is down, or a site has fallen silent.
-- The deadline moves once for a suspect, a batch worker and `restart_when`, and for each replica that awaits a turn.
+- A program that has ended in an orderly way neither confirms nor fails, and some other witness must pass in its place.
+- The deadline moves once for a suspect, a slow start, a batch worker and `restart_when`, and for each replica that
+  awaits a turn.
 """
 
 import collections
@@ -26,12 +28,13 @@ from coordinator.keyspace.stages import baselines, metric_vetoes, observations, 
 from tiercast.api import readers
 from tiercast.common import durations, limits, wording
 from tiercast_core import role
-from tiercast_core.propagation.keys import live_turns, program_hosts, trials
+from tiercast_core.propagation.keys import live_turns, program_hosts, reader_table, trials
 from tiercast_core.settings import turn_progress
 
 GRACE_S: Final = 300.0  # after the stage time, until the stage times out
 SUSPECT_S: Final = 120.0  # the run with which a program shows that its one failure was bad luck
 OFFLINE_S: Final = 10.0  # for a pilot that has shut down, or does not have the change yet, before it is replaced
+LONGEST_START_S: Final = 1800.0  # no stage waits longer for a program whose start may take longer
 NOT_READY: Final = "not ready when their stage began"
 
 
@@ -75,11 +78,14 @@ class Status(enum.Enum):
     RESTARTED = f"a stable run of {{}} (at least {limits.PROBATION_S:g}s after a restart)"
     RESTLESS = "a stable run of {}, which restarts often"
     ACCEPTED = "the end of the stage time"
+    FINISHED = "{} (exited with code 0)"
+    LEFT = "{} (stopped)"
     PASSED = ""
 
 
 _RANKS: Final = {one: rank for rank, one in enumerate(Status)}
 _AWAY: Final = frozenset({Status.OFFLINE, Status.STOPPED})
+_DEPARTED: Final = frozenset({Status.FINISHED, Status.LEFT})
 _SILENCES: Final = {
     trials.CRASHED: "crashed with the change",
     trials.CUT_OFF: f"lost contact with the coordinator for {limits.TRIAL_SILENCE_S:g}s with the change",
@@ -125,6 +131,7 @@ class StageEvaluator:
         """Since when each awaited witness has been offline."""
         self._absence_due_at = now
         self._missing_since: dict[record.Witness, float] = {}
+        self._departures: dict[bytes, list[reader_table.Departure]] = {}
         self.due_at = now + self._stage_s
         """When the programs that ran with the change at the last observation will have run for long enough."""
 
@@ -151,6 +158,9 @@ class StageEvaluator:
             return veto
         if not seen.lacks_clients:
             self._listed_at = min(self._listed_at, now)
+        self._departures = collections.defaultdict(list)
+        for departure in seen.departures:
+            self._departures[seen.identify_program(departure.program)].append(departure)
         statuses = {
             one: self._evaluate_witness(one, programs.get(one.digest, []), seen, now)
             for one in self._witnesses
@@ -161,9 +171,9 @@ class StageEvaluator:
         awaited = self._find_awaited(statuses, seen, is_late=is_late)
         if lost := self._find_lost(awaited, programs, seen, now):
             limit = durations.format_option(live_turns.SUCCESSOR_S)
-            return Verdict(
-                Kind.FAIL, f"{_list(lost, programs)} ended or fell silent, and did not return within {limit}"
-            )
+            has_finished = all(awaited[one] is Status.FINISHED for one in lost)
+            how = "exited with code 0 before confirming the change" if has_finished else "ended or fell silent"
+            return Verdict(Kind.FAIL, f"{_list(lost, programs)} {how}, and did not return within {limit}")
         if (absence := self._find_absence(awaited, seen, now)) and (absence.silent or not is_late):
             return absence
         if awaited:
@@ -219,7 +229,7 @@ class StageEvaluator:
     def _without_usual_failures(self, one: readers.Reader, seen: observations.Observation) -> readers.Reader:
         """A failure with a cause that was usual before the change counts as the mere replacement of a process."""
         failures = seen.identify_failures(one)
-        new = [own for own in failures if own.fault not in self._crashing]
+        new = [own for own in failures if own.fault not in self._crashing and own.cause != program_hosts.RAN_AGAIN]
         return msgspec.structs.replace(
             one,
             failed_ago_s=tuple(own.age_s for own in new),
@@ -256,18 +266,20 @@ class StageEvaluator:
         """Return the programs that nobody restarts. A supervisor that has restarted a program may only be pausing."""
         supervised = {key for key, own in programs.items() if any(one.failed_ago_s for one in own)}
         exempt = self._roles, self._restless, self._unconfirmed, supervised
+        is_nobody_left = self._is_last and set(awaited.values()) == {Status.FINISHED}
         self._missing_since = {
             one: self._missing_since.get(one, now)
             for one, status in awaited.items()
-            if status is Status.MISSING and not any(one.digest in own for own in exempt)
+            if (status is Status.MISSING or is_nobody_left) and not any(one.digest in own for own in exempt)
             if not (one.server in seen.incomplete if one.server else seen.lacks_clients)
         }
         return [one for one, since in self._missing_since.items() if now - since >= live_turns.SUCCESSOR_S]
 
     def _find_absence(self, awaited: _Statuses, seen: observations.Observation, now: float) -> Verdict | None:
         """Return a verdict if the stage waits only for servers that are not expected back in time."""
-        self._away_since = {one: self._away_since.get(one, now) for one, own in awaited.items() if own in _AWAY}
         patience_s = {Status.STOPPED: OFFLINE_S, Status.OFFLINE: limits.TRIAL_SILENCE_S}
+        patience_s |= dict.fromkeys(_DEPARTED, live_turns.SUCCESSOR_S)
+        self._away_since = {one: self._away_since.get(one, now) for one, own in awaited.items() if own in patience_s}
         gone = [
             one
             for one, since in self._away_since.items()
@@ -282,7 +294,8 @@ class StageEvaluator:
         silence = f"{servers} {_SILENCES.get(cause, 'returned to the earlier values')}"
         if self._is_last:
             return Verdict(Kind.FAIL, silence) if silent else None
-        text, sites = Status.STOPPED.value.format(_list(gone, {})), tuple(sorted(_sites(gone)))
+        status = awaited[gone[0]] if awaited[gone[0]] in _DEPARTED else Status.STOPPED
+        text, sites = status.value.format(_list(gone, {})), tuple(sorted(_sites(gone)))
         return Verdict(Kind.ABSENT, text, silence, sites=sites, silent=tuple(sorted(_sites(silent))))
 
     def _find_failures(self, one: readers.Reader, now: float) -> list[float]:
@@ -307,12 +320,26 @@ class StageEvaluator:
             if one.role or status is Status.REJECTING or now - one.running_s <= self._listed_at
         )
         statuses = [best, *earlier]
+        statuses += [Status.RESTARTED] * _has_lost_worker(processes)
         if witness.digest in self._restless:
             statuses = [self._allow_for_restarts(witness, status, processes, now) for status in statuses]
         if any(self._is_suspect(witness, one, best, now) for one in processes):
             statuses.append(Status.SUSPECT)
         worst = min(statuses, key=_RANKS.__getitem__)
+        if worst is Status.MISSING and witness.digest not in seen.ended_clients:
+            worst = self._explain_absence(witness, processes, now)
         return Status.FROZEN if witness.site in seen.frozen and worst is not Status.PASSED else worst
+
+    def _explain_absence(self, witness: record.Witness, processes: list[readers.Reader], now: float) -> Status:
+        """A program has left if its last end, and every end since its site has got the change, was orderly."""
+        own = self._departures.get(witness.digest, [])
+        last_s = min((one.program.age_s for one in own), default=0.0)
+        since_s = max(now - self._delivered_at.get(witness.site, now), last_s)
+        ends = {one.end for one in own if one.program.age_s <= since_s}
+        has_vanished = any(one.state == readers.SILENT and one.age_s <= since_s for one in processes)
+        if has_vanished or not ends or ends - {readers.FINISHED, readers.STOPPED}:
+            return Status.MISSING
+        return Status.FINISHED if readers.FINISHED in ends else Status.LEFT
 
     def _allow_for_restarts(
         self, witness: record.Witness, status: Status, processes: list[readers.Reader], now: float
@@ -374,6 +401,8 @@ class StageEvaluator:
                 give_up_s = max(seen.role_of(one).give_up_s for one in own)
                 self._extensions_s[status] = max(give_up_s, self._extensions_s.get(status, 0.0))
             for one in own:
+                if (slow_s := min(one.ready_timeout_s, LONGEST_START_S) - GRACE_S) > 0:
+                    self._extensions_s[Status.UNREADY] = max(slow_s, self._extensions_s.get(Status.UNREADY, 0.0))
                 if one.awaits_turn and now - one.running_s <= self._listed_at:
                     self._queued.setdefault(_identify(one), False)
                 elif one.state == readers.CURRENT and self._queued.get(_identify(one)) is False:
@@ -385,6 +414,9 @@ class StageEvaluator:
         """A large last stage would nearly always have some suspect, so it waits only for the first ones."""
         proven = {one.site for one, status in statuses.items() if status is Status.PASSED}
         awaited = {one: own for one, own in statuses.items() if self._must_wait(one, own, proven, is_late=is_late)}
+        if not self._is_last:  # the other witnesses of a site take the place of one that has left
+            staffed = {one.site for one, own in statuses.items() if own not in _DEPARTED}
+            awaited = {one: own for one, own in awaited.items() if not (own in _DEPARTED and one.site in staffed)}
         ended = (one for one, own in statuses.items() if own is Status.MISSING and one.digest in seen.ended_clients)
         awaited |= dict.fromkeys(ended, Status.MISSING)  # no pilot has tried the change for such a program
         if self._is_last and self._suspects is None and awaited and set(awaited.values()) == {Status.SUSPECT}:
@@ -393,7 +425,7 @@ class StageEvaluator:
 
     def _must_wait(self, witness: record.Witness, status: Status, proven: set[str], *, is_late: bool) -> bool:
         """`proven` has the sites of the witnesses that have passed. A witness that is not awaited is named."""
-        is_absent, is_restless = status in {*_AWAY, Status.FROZEN}, status is Status.RESTLESS
+        is_absent, is_restless = status in {*_AWAY, *_DEPARTED, Status.FROZEN}, status is Status.RESTLESS
         if status is Status.PASSED:
             return False
         if not self._is_last:
@@ -401,7 +433,7 @@ class StageEvaluator:
                 return not (is_absent or is_restless)
             return not (is_restless and witness.site in proven)
         has_veto = witness.digest not in self._unconfirmed and witness.digest not in self._crashing
-        if status in _AWAY:  # without an early stage, this one is the trial
+        if status in _AWAY | _DEPARTED:  # without an early stage, this one is the trial
             return has_veto and not proven and len(self._change.stages) == 1
         if is_absent or is_restless or status is Status.REJECTING:
             return False
@@ -472,6 +504,7 @@ class StageEvaluator:
         gaps["a variable overrides a changed key, so the change has no effect there: {}"] = sorted(
             {observations.describe(one) for one in seen.programs if self._ignores_change(one)}
         )
+        gaps["ended in an orderly way, and not awaited: {}"] = name(*_DEPARTED)
         if self._is_last:
             sites = set(self._change.reached_sites)
             quiet = sites - {one.site for one in statuses} - {*seen.frozen, *seen.invalid_sites}
@@ -507,6 +540,12 @@ def _sites(witnesses: Iterable[record.Witness]) -> set[str]:
 
 def _identify(one: readers.Reader) -> object:
     return one.server, one.account, one.host, one.prefix, one.pid, one.role or one.program
+
+
+def _has_lost_worker(processes: Sequence[readers.Reader]) -> bool:
+    """Whether a process has just ended without a last report beside a living one. Its successor may end too."""
+    hosts = {one.host for one in processes if one.state == readers.SILENT and one.age_s < reader_table.SILENT_S}
+    return any(one.host in hosts and one.state == readers.CURRENT for one in processes)
 
 
 def _find_obstacle(one: readers.Reader) -> Status | None:

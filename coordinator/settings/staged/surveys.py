@@ -46,7 +46,9 @@ async def observe(ctx: context.RequestContext, question: Question) -> observatio
     summary, stopped, rescued = survey.summary(), survey.stopped_servers(), survey.rescued_servers()
     offline = {*summary.offline_servers, *stopped, *rescued}
     programs = [one for one in survey.programs(with_ended=True) if one.server not in offline]
+    departures = list(survey.departures())
     if question.includes_clients:
+        departures += ctx.component(followers.Reports).table.find_departures(question.folder, ctx.clock.monotonic())
         programs += await _list_clients(ctx, question.folder, question.revision)
     assert ctx.kv is not None, "the leader always has a keyspace"
     is_reconnecting = bool(summary.waiting_servers) and not ctx.settled
@@ -69,6 +71,7 @@ async def observe(ctx: context.RequestContext, question: Question) -> observatio
         collecting_s=max(summary.collecting_s, server_readers.ROUND_S * is_reconnecting),
         ended_clients=client_turns.find_ended(ctx, question.folder) if question.includes_clients else (),
         stopped=set(stopped),
+        departures=departures,
         rescued=rescued,
     )
 

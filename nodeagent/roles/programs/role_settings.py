@@ -241,15 +241,15 @@ class RoleSettings:
             self._starts.on_ready(self._now())
             self._fallback.on_ready(self._now())
 
-    async def _look_for_port(self) -> None:
+    async def _scan_ports(self) -> None:
         started_at, target = self._started_at, self._control.current()
         is_listening = not target.params.has_probe and await anyio.to_thread.run_sync(target.is_listening)
         if started_at == self._started_at and self._fallback.running is not None:
-            self._starts.on_look(self._now(), is_listening=is_listening)
+            self._starts.on_scan(self._now(), is_listening=is_listening)
             self._note_readiness()
 
-    def _look_at(self) -> float:
-        return math.inf if self._fallback.running is None else self._starts.look_at
+    def _scan_at(self) -> float:
+        return math.inf if self._fallback.running is None else self._starts.scan_at
 
     def on_failure(self, reason: str, *, is_clean: bool = False) -> bool:
         """End a run that nobody has stopped. Return whether the values are suspected, so that the role starts the
@@ -364,8 +364,8 @@ class RoleSettings:
         with self._deciding:
             while True:
                 self._wake = anyio.Event()
-                if self._now() >= self._look_at():
-                    await self._look_for_port()
+                if self._now() >= self._scan_at():
+                    await self._scan_ports()
                 await self._perform(self._fallback.advance(self._now()))
                 self._observe_turn()
                 await self._save()
@@ -374,7 +374,7 @@ class RoleSettings:
                 restart_at = self._now() + ASK_AGAIN_S if self._postponed else self._fallback.restart_at
                 save_at = self._now() + SAVE_AGAIN_S if self._save_problem else math.inf
                 with anyio.move_on_after(
-                    min(self._fallback.due_at, restart_at, save_at, self._look_at()) - self._now()
+                    min(self._fallback.due_at, restart_at, save_at, self._scan_at()) - self._now()
                 ):
                     await self._wake.wait()
 
@@ -409,7 +409,7 @@ class RoleSettings:
     async def _restart_unless_postponed(self) -> None:
         started_at = self._started_at
         if not self._postponed:
-            await self._look_for_port()
+            await self._scan_ports()
             await self._metrics.read_before_restart()
         self._postponed = await self._ask_about_freeze() or await self._ask_program() or await self._ask_about_freeze()
         is_due = (

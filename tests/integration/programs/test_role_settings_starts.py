@@ -60,7 +60,7 @@ class Feed:
 def feed(monkeypatch):
     feed = Feed()
     monkeypatch.setattr(settings_feed, "Feed", lambda *_: feed)
-    monkeypatch.setattr(program_starts, "RELOOK_S", 0.05)
+    monkeypatch.setattr(program_starts, "RESCAN_S", 0.05)
     monkeypatch.setattr(backoff, "slow_start_s", lambda longest_s: 2 * longest_s + 1)
     return feed
 

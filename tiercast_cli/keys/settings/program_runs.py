@@ -129,7 +129,7 @@ class Runner:
                 self._abandon()
             else:
                 self._announce_restart(values)
-                self._look_for_port(command)
+                self._scan_ports(command)
                 if self._metrics is not None:
                     self._metrics.read_before_restart()
                 self._drain(command, received)
@@ -180,8 +180,8 @@ class Runner:
         self._settings.wakeup.clear()
 
     def _run_due_checks(self, command: user_command.UserCommand) -> None:
-        if time.monotonic() >= self._history.look_at:
-            self._look_for_port(command)
+        if time.monotonic() >= self._history.scan_at:
+            self._scan_ports(command)
         if time.monotonic() >= self._check_at:
             self._check_readiness(command)
         if self._metrics is not None:
@@ -191,9 +191,9 @@ class Runner:
         self._fallback.ready_timeout_s = (self._options.ready_timeout_s or self._history.timeout_s) * self._patience
         self._settings.ready_timeout_s = self._options.stop_delay_s + self._fallback.ready_timeout_s
 
-    def _look_for_port(self, command: user_command.UserCommand) -> None:
+    def _scan_ports(self, command: user_command.UserCommand) -> None:
         if not self._options.ready:
-            self._history.on_look(time.monotonic(), is_listening=command.is_listening())
+            self._history.on_scan(time.monotonic(), is_listening=command.is_listening())
             self._update_timeout()
 
     def _startup_s(self) -> float:

@@ -5,7 +5,7 @@ import pytest
 
 from coordinator.keyspace.stages import baselines, observations, record, selection, starts, verdicts
 from tiercast.api import readers, staged_changes
-from tiercast_core.propagation.keys import program_hosts
+from tiercast_core.propagation.keys import program_hosts, reader_table
 
 WAIT, PASS, FAIL, TIME_OUT, STAY, ABSENT = verdicts.Kind
 FOLDER, WALL = "/kv/till/", 1e9
@@ -152,6 +152,57 @@ def test_a_program_is_not_lost_while_a_new_leader_collects_reports_or_after_it_h
     ]
 
 
+def departed(one, age_s, end=readers.FINISHED):
+    return reader_table.Departure(changed(one, age_s=age_s), end)
+
+
+@pytest.mark.parametrize("is_last", [False, True])
+@pytest.mark.parametrize("end", [readers.FINISHED, readers.STOPPED])
+def test_a_program_that_ends_in_an_orderly_way_is_named_and_another_one_confirms(is_last, end):
+    service = changed(POD if is_last else TILL, restarts=True)
+    job = changed(service, program="report")
+    stage = Stage(service, job, is_last=is_last, sites=("",) if is_last else ("b1",))
+    kinds = [stage.at(now, service, departures=[departed(job, now - 1, end)]) for now in (1, 40, 61)]
+    assert (kinds, "orderly way, and not awaited: report" in stage.notes) == ([WAIT, WAIT, PASS], True)
+
+
+@pytest.mark.parametrize(
+    ("ends", "times", "kind"),
+    [
+        ([readers.FINISHED], (30, 31), FAIL),
+        ([readers.STOPPED], (309, 310), TIME_OUT),
+        ([readers.STOPPED, ""], (30, 31), FAIL),
+    ],
+)
+def test_a_change_does_not_pass_if_nobody_is_left_to_confirm_it(ends, times, kind):
+    stage = Stage(POD, is_last=True, sites=("",))
+    kinds = [stage.at(now, departures=[departed(POD, now - 1, end) for end in ends]) for now in (1, *times)]
+    assert kinds == [WAIT, WAIT, kind]
+
+
+def test_the_stage_passes_to_another_site_if_the_only_program_of_its_pilot_has_finished():
+    stage = Stage(TILL)
+    assert [stage.at(now, departures=[departed(TILL, now - 1)]) for now in (1, 30, 31)] == [WAIT, WAIT, ABSENT]
+    assert (stage.verdict.sites, stage.verdict.silent) == (("b1",), ())
+
+
+def test_the_later_runs_of_a_job_are_no_failures():
+    job = changed(POD, program="report")
+    again = changed(job, failed_ago_s=(70.0, 10.0), failure_causes=(program_hosts.RAN_AGAIN,) * 2, state="failed")
+    stage = Stage(POD, job, is_last=True)
+    assert [stage.at(now, POD, again, departures=[departed(job, 1)]) for now in (80, 90)] == [WAIT, PASS]
+
+
+def test_a_parent_does_not_pass_just_after_its_worker_has_vanished():
+    stage, worker = Stage(POD, is_last=True), changed(POD, pid=2, state="silent")
+    assert [stage.at(now, POD, changed(worker, age_s=now)) for now in (0, 44, 45)] == [WAIT, WAIT, PASS]
+
+
+def test_a_slow_start_extends_the_deadline():
+    stage, starting = Stage(POD, is_last=True), changed(POD, state="waiting", ready_timeout_s=630.0)
+    assert [stage.at(now, starting) for now in (0, 639, 640)] == [WAIT, WAIT, TIME_OUT]
+
+
 def test_a_role_without_a_report_has_until_the_deadline():
     stage = Stage(ROLE)
     assert [stage.at(now) for now in (0, 309, 310)] == [WAIT, WAIT, TIME_OUT]
@@ -195,7 +246,7 @@ def test_a_postponed_restart_extends_the_deadline_by_at_most_give_up(one, deadli
     ("one", "fields", "ending"),
     [
         (ROLE, {"ready_s": None, "ready_timeout_s": 300.0}, "the readiness of till on b1-a (a start may take 5m)"),
-        (ROLE, {"ready_s": None, "ready_timeout_s": 900.0}, "(the stage times out after 5m10s)"),
+        (ROLE, {"ready_s": None, "ready_timeout_s": 3600.0}, "(the stage times out after 30m10s)"),
         (POD, {}, "an answer from shop (the stage times out after 5m10s)"),
         (POD, {"state": "silent"}, "a report from shop (the change goes back after 30s without one)"),
         (POD, {"awaits_turn": True}, "(0 of 1 replica done; the first replica tries the change for 10s)"),

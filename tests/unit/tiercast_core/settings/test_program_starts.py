@@ -13,19 +13,19 @@ class Program:
         self.starts, self.now = program_starts.Starts(stored), 0.0
 
     def run(self, duration_s, listens=(math.inf, math.inf), *, ready_s=10, has_probe=False, is_attempt=True):
-        """Run until a planned stop, and return the number of looks. `listens` is a period within the run."""
-        starts, began_at, looks = self.starts, self.now, 0
+        """Run until a planned stop, and return the number of scans. `listens` is a period within the run."""
+        starts, began_at, scans = self.starts, self.now, 0
         starts.on_start(began_at, "shop", has_probe=has_probe, is_attempt=is_attempt)
         self.ready_s = None
         for run_s in range(1, duration_s + 1):
             self.now = began_at + run_s
-            if self.now >= starts.look_at or run_s == duration_s:
-                starts.on_look(self.now, is_listening=listens[0] <= run_s < listens[1])
-                looks += 1
+            if self.now >= starts.scan_at or run_s == duration_s:
+                starts.on_scan(self.now, is_listening=listens[0] <= run_s < listens[1])
+                scans += 1
             if run_s >= ready_s and not starts.lacks_port:
                 starts.on_ready(self.now)
                 self.ready_s = self.ready_s or run_s
-        return looks
+        return scans
 
 
 def test_a_start_may_take_twice_as_long_as_the_longest_one_plus_half_a_minute():
