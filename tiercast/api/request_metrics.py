@@ -22,3 +22,5 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Whether a run with the latest values was worse, and the program is comparing the old and the new values."""
     is_worse: bool = False
     """Whether that comparison is why the program rejects the latest values."""
+    is_growing: bool = False
+    """Whether the program's memory is well above its peak with the previous values, and still grows."""

@@ -50,6 +50,8 @@ class Reading(NamedTuple):
     """None if the request has failed."""
     problem: str = ""
     """Why the totals are not known, or which part of them is not. The text quotes nothing from the response."""
+    memory_bytes: int = 0
+    """What a supervisor has measured at the same time, or 0."""
 
 
 class Interval(NamedTuple):

@@ -17,7 +17,7 @@ from collections.abc import Iterator
 
 from tiercast.api import request_metrics
 from tiercast.common import limits
-from tiercast.metrics import comparison
+from tiercast.metrics import comparison, memory
 
 SHORT_PAUSE_S = 2.0  # between the readings of a run's first minute, and of an experiment
 PAUSE_S = 60.0  # between all other readings
@@ -61,6 +61,7 @@ class Experiment:
         self._before = self._control = comparison.Traffic()
         self._run_s = self._needed_requests = 0.0
         self._well_since = -math.inf
+        self._memory = memory.Memory()
         self._caveat = ""
         """Why the probation of the newest values could show nothing."""
 
@@ -91,6 +92,7 @@ class Experiment:
             unknown=(run.unknown if run else "") or self._caveat,
             is_suspect=self.is_suspect,
             is_worse=self.is_rejected,
+            is_growing=self._memory.is_growing,
         )
 
     def needs_last_reading(self, now: float) -> bool:
@@ -112,6 +114,7 @@ class Experiment:
             now,
             now,
         )
+        self._memory.on_start(now, has_new_values=is_on_probation and self.phase is Phase.STEADY)
         if not is_on_probation:
             return
         if self.phase is Phase.SECOND and not self.is_rejected:
@@ -134,7 +137,9 @@ class Experiment:
             return
         interval = run.add(reading, now)
         is_steady = now >= run.began_at + limits.PROBATION_S and self.phase in {Phase.STEADY, Phase.REJECTED}
-        self.read_at = now + (PAUSE_S if is_steady else max(SHORT_PAUSE_S, now - requested_at))
+        self._memory.add(reading.memory_bytes, now)
+        is_quiet = is_steady and not self._memory.is_growing
+        self.read_at = now + (PAUSE_S if is_quiet else max(SHORT_PAUSE_S, now - requested_at))
         if self._is_on_probation:
             self._evaluate(run, now)
             return

@@ -142,6 +142,9 @@ class UserCommand:
         """Return whether the command or one of its descendants listens on a TCP port."""
         return port_holders.is_any_listening(one.pid for one in self._members())
 
+    def measure_memory_bytes(self) -> int:
+        return procfs.total_memory_bytes(one.pid for one in self._members())
+
     def _send(self, members: set[effects.ProcessId], number: int) -> None:
         if number == signal.SIGTERM:
             self._terminated |= members

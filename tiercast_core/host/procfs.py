@@ -6,7 +6,7 @@ The module changes nothing. A process that exits while it is being read counts a
 import functools
 import os
 import pathlib
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 import msgspec
 
@@ -66,6 +66,11 @@ def memory_bytes(pid: int, page_bytes: int) -> int | None:
         return int((PROC / (str(pid) if pid else "self") / "statm").read_bytes().split()[1]) * page_bytes
     except FileNotFoundError, ProcessLookupError, PermissionError, IndexError:
         return None
+
+
+def total_memory_bytes(pids: Iterable[int]) -> int:
+    """Return the resident memory of some processes. One that has ended has none."""
+    return sum(memory_bytes(pid, os.sysconf("SC_PAGE_SIZE")) or 0 for pid in pids)
 
 
 def environment(pid: int) -> tuple[bytes, ...]:

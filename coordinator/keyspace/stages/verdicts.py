@@ -77,6 +77,7 @@ class Status(enum.Enum):
     POSTPONED = "the postponed restart of {}"
     RESTARTED = f"a stable run of {{}} (at least {limits.PROBATION_S:g}s after a restart)"
     RESTLESS = "a stable run of {}, which restarts often"
+    GROWING = "the memory of {} to stop growing"
     ACCEPTED = "the end of the stage time"
     FINISHED = "{} (exited with code 0)"
     LEFT = "{} (stopped)"
@@ -382,7 +383,8 @@ class StageEvaluator:
             self.due_at = max(self.due_at, now + after_restart_s - up_s)
             return Status.RESTARTED
         if not is_own or (left_s := (after_restart_s if one.restarts else self._stage_s) - accepted_s) <= 0:
-            return Status.PASSED
+            may_wait = is_own and not self._is_last and now < self._deadline
+            return Status.GROWING if may_wait and one.metrics and one.metrics.is_growing else Status.PASSED
         self.due_at = max(self.due_at, seen.requested_at + left_s - unseen_s)
         return Status.ACCEPTED if accepted_s < self._stage_s else Status.RESTARTED
 

@@ -4,6 +4,7 @@ Invariant: a reading runs in another thread, so that a slow or large response de
 """
 
 import math
+import pathlib
 from collections.abc import Callable
 from typing import Any
 
@@ -11,8 +12,10 @@ import anyio
 import anyio.to_thread
 
 from nodeagent.roles.programs import probes, program
+from nodeagent.supervision import orphans
 from tiercast.api import request_metrics
-from tiercast.metrics import experiment
+from tiercast.metrics import comparison, experiment
+from tiercast_core.host import procfs
 from tiercast_core.settings import settings_fallback
 lazy from tiercast.metrics import fetching
 
@@ -26,6 +29,12 @@ def find_endpoint(target: program.Program) -> fetching.Endpoint | None:
     address = metrics.address or next((one.address for one in own if one.port == metrics.port and one.address), None)
     paths = tuple(probe.http.path for probe in own if probe.http is not None)
     return fetching.Endpoint(address or probes.default_address(target), metrics.port, metrics.path, paths)
+
+
+def _read_with_memory(target: program.Program, endpoint: fetching.Endpoint, timeout_s: float) -> comparison.Reading:
+    processes = orphans.find_processes(pathlib.Path(target.context.node_directory), target.context.role)
+    size_bytes = procfs.total_memory_bytes(one.pid for one in processes)
+    return fetching.read(endpoint, timeout_s)._replace(memory_bytes=size_bytes)
 
 
 class RoleMetrics:
@@ -69,7 +78,9 @@ class RoleMetrics:
     async def _read(self, timeout_s: float) -> None:
         assert self._endpoint is not None
         requested_at = self._now()
-        reading = await anyio.to_thread.run_sync(fetching.read, self._endpoint, timeout_s, abandon_on_cancel=True)
+        reading = await anyio.to_thread.run_sync(
+            _read_with_memory, self._current(), self._endpoint, timeout_s, abandon_on_cancel=True
+        )
         phase, summary = self._fallback.experiment.phase, self.summarize()
         self._fallback.on_reading(reading, requested_at, self._now())
         for warning in self._warnings.find_new(self._fallback.experiment):

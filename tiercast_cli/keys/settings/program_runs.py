@@ -131,7 +131,7 @@ class Runner:
                 self._announce_restart(values)
                 self._scan_ports(command)
                 if self._metrics is not None:
-                    self._metrics.read_before_restart()
+                    self._metrics.read_before_restart(command)
                 self._drain(command, received)
                 self._note_stop(received)
                 self._fallback.on_stop(time.monotonic())
@@ -185,7 +185,7 @@ class Runner:
         if time.monotonic() >= self._check_at:
             self._check_readiness(command)
         if self._metrics is not None:
-            self._metrics.poll()
+            self._metrics.poll(command)
 
     def _update_timeout(self) -> None:
         self._fallback.ready_timeout_s = (self._options.ready_timeout_s or self._history.timeout_s) * self._patience

@@ -116,6 +116,13 @@ def test_metrics_that_show_nothing_pass_and_are_named(metrics, result, note):
     assert last.notes[-1].endswith(note)
 
 
+def test_growing_memory_holds_an_early_stage_until_its_deadline_and_rejects_nothing():
+    growing = program("b1-a", is_growing=True)
+    kinds = [conclude(["b1"], growing, is_last=False, at=at).kind for at in (10.0, 309.0, 310.0)]
+    assert kinds == [Kind.WAIT, Kind.WAIT, Kind.PASS]
+    assert conclude(["b1"], growing).kind is Kind.PASS
+
+
 def test_the_pilot_is_a_site_with_traffic():
     traffic = {"b1-a": request_metrics.IDLE, "b2-a": "", "b3-a": request_metrics.LIGHT, "b4-a": request_metrics.BUSY}
     seen = observations.Observation(0.0, [program(place, traffic=own) for place, own in traffic.items()])

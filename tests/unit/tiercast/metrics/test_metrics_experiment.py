@@ -136,3 +136,20 @@ def test_of_a_hundred_pilots_with_two_requests_a_second_most_reject_a_gross_faul
         return {"rate": 2, "failing": noise.binomialvariate(2, share if is_new else 0.01) / 2}
 
     assert least <= sum(Program(behave, before_s=120).advance(230).is_rejected for _ in range(100)) <= most
+
+
+@pytest.mark.parametrize(
+    ("new_bytes", "is_growing"),
+    [
+        (lambda now: 1000 + 10 * now, [True, True]),
+        (lambda now: 1000 + 10 * min(now, 70), [True, False]),
+        (lambda now: 500 + 5 * now, [False, False]),
+        (lambda _: 3000, [False, False]),
+        (lambda _: 0, [False, False]),
+    ],
+    ids=["a leak", "a cache", "a warm-up", "larger but steady", "not known"],
+)
+def test_memory_counts_as_growing_while_it_is_above_the_previous_peak_and_rises(new_bytes, is_growing):
+    program = Program(lambda is_new, now: Reading(Traffic(), memory_bytes=new_bytes(now) if is_new else 1000))
+    assert [program.advance(60).summarize().is_growing for _ in range(2)] == is_growing
+    assert program.runs == ["new"]
