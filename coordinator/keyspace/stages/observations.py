@@ -6,7 +6,6 @@ renamed, or if its processes or pods are replaced.
 
 import hashlib
 import itertools
-import types
 from collections.abc import Collection, Mapping, Sequence
 from typing import Final, NamedTuple
 
@@ -56,7 +55,7 @@ class Observation(NamedTuple):
     """The sites at which no server answers, or a server that has a reader of the folder does not."""
     invalid_sites: Collection[str] = ()
     """The sites that keep their old values."""
-    roles: Mapping[tuple[str, str], Role] = types.MappingProxyType({})
+    roles: Mapping[tuple[str, str], Role] = frozendict()
     """The enabled roles of the servers, by the names of the server and the role."""
     collecting_s: float = 0.0
     """For how long a server may still list further programs, because it or the coordinator has just started."""
@@ -66,7 +65,7 @@ class Observation(NamedTuple):
     """How programs have ended on the hosts on which they have no process."""
     stopped: Collection[str] = ()
     """Those of `offline` that have announced their shutdown."""
-    rescued: Mapping[str, str] = types.MappingProxyType({})
+    rescued: Mapping[str, str] = frozendict()
     """Those of `offline` that are connected, but have returned to the earlier values, each with `Trial.rescue`."""
 
     def role_of(self, one: readers.Reader) -> Role:

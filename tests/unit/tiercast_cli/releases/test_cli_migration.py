@@ -192,3 +192,16 @@ def test_steps_are_planned_without_a_system(cli: terminal.Terminal) -> None:
     refused = cli.run("plan", "never.json", "--offline", "old.json")
     assert (refused.exit, "refused D8" in refused.out, "refused D3" in refused.out) == (4, True, False)
     assert not cli.system.requests
+
+
+@pytest.mark.parametrize(
+    ("fields", "code"),
+    [
+        ({"problem": "paused by ada"}, 0),
+        ({"problem": "reworded", "is_paused_for_clients": True}, 6),
+        ({"problem": "clients still use an address of the API that the next step closes: till"}, 6),
+    ],
+)
+def test_only_a_pause_for_clients_counts_as_a_timeout(cli, fields, code):
+    cli.system.answers[Verb.MIGRATION] = msgspec.structs.replace(fake_mic_migration.WAITING, state="paused", **fields)
+    assert cli.run("migration", "--watch").exit == code
