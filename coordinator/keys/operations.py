@@ -406,6 +406,7 @@ async def usage(ctx: context.RequestContext, caller: context.Caller, _request: k
         sections_bytes=limits.KV_SECTIONS_BYTES,
         hides_types=True,
         decides_stages=True,
+        replaces_changes=True,
     )
 
 

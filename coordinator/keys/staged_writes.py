@@ -17,11 +17,13 @@ Records = Mapping[bytes, record.Stored]
 
 def find(records: Records, prefix: bytes, revision: int) -> tuple[int, ...]:
     """Return the revisions of the writes whose changes were running at a revision. A response that is delayed until
-    its change has gone back therefore still has the mark.
+    its change has gone back, or has been replaced, therefore still has the mark.
     """
-    own = (one for folder, one in records.items() if folder.startswith(prefix) or prefix.startswith(folder))
+    own = [one for folder, one in records.items() if folder.startswith(prefix) or prefix.startswith(folder)]
     running = (one.change for one in own if one.is_running or revision < one.revision)
-    return tuple(sorted(one.revision for one in running if one.stage_s and 0 < one.revision <= revision))
+    replaced = (written for one in own if revision < one.revision for written in one.record.replaced)
+    found = *(one.revision for one in running if one.stage_s), *replaced
+    return tuple(sorted(one for one in found if 0 < one <= revision))
 
 
 def to_records(scan: port.Scan) -> dict[bytes, record.Stored]:

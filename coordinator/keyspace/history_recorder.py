@@ -22,7 +22,7 @@ import bisect
 import contextlib
 import itertools
 import operator
-from collections.abc import Container, Iterable, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 import msgspec
@@ -50,6 +50,8 @@ class Author(msgspec.Struct, frozen=True):
     """The keys that the write registers as services."""
     is_purge: bool = False
     """Whether the write's deletions also remove the histories of their keys."""
+    others: Mapping[bytes, str] = {}
+    """The keys whose values other accounts have chosen."""
 
 
 class Growth(NamedTuple):
@@ -122,7 +124,7 @@ class Recorder:
             elif isinstance(one, commands.Put) and one.key.startswith(recorded):
                 if one.lease and self._is_exempt(one, operations, author):
                     continue
-                own, growth = self.record_put(one, author.account, wall)
+                own, growth = self.record_put(one, author.others.get(one.key, author.account), wall)
                 puts += own
                 entries, size_bytes = entries + growth.entries, size_bytes + growth.size_bytes
         if ranges:

@@ -118,7 +118,7 @@ class Records:
         """
         self.by_account(now)
         account, _, key = request.partition("\0")
-        record = Record(account, _store_key(request), digest, self._groups[-1])
+        record = Record(account, store_key(request), digest, self._groups[-1])
         if match := _SESSION.fullmatch(key):
             self._join_session(record, f"{account}\0{match[1]}", int(match[2]))
         self._count(record.group, account, 1)
@@ -139,7 +139,7 @@ class Records:
             return None
         session.number += 1
         session.running = 1
-        return session, _store_key(request), group.lease
+        return session, store_key(request), group.lease
 
     def is_over_limit(self, record: Record) -> bool:
         """Return whether storing the record would take its account beyond the limit."""
@@ -167,7 +167,7 @@ class Records:
 
     def _join_session(self, record: Record, name: str, number: int) -> None:
         if (session := self._sessions.get(name)) is None:
-            previous = _store_key(f"{name}:{number - 1}") if number > 1 else b""
+            previous = store_key(f"{name}:{number - 1}") if number > 1 else b""
             session = self._sessions[name] = Session(name, previous)
         if number < session.number:
             raise errors.ReusedKeyError(
@@ -194,5 +194,5 @@ def limit_error(account: str) -> errors.BusyError:
     )
 
 
-def _store_key(request: str) -> bytes:
+def store_key(request: str) -> bytes:
     return keys.kv_request(hashlib.sha256(request.encode()).hexdigest())

@@ -1,6 +1,7 @@
 """Answers the reports that ask for a turn, from what the running staged changes demand."""
 
 from collections.abc import Iterator
+from typing import Final
 
 import msgspec
 
@@ -10,15 +11,49 @@ from coordinator.request import context
 from tiercast.api import readers
 from tiercast_core.propagation.keys import live_turns, reader_table, turn_grants, turns
 
+HEAD_START_S: Final = 2.0  # in which only the processes that have tried a replaced change get a turn for its successor
+
 
 class _Queues:
     def __init__(self) -> None:
         self.by_change: dict[int, dict[reader_table.Key, live_turns.Queue]] = {}
         """By the revision at which the change has been written, and by account, folder and program."""
+        self.pilots: dict[str, set[reader_table.Key]] = {}
+        """The processes that had the change which a change has replaced, by the successor's ID."""
+
+
+def prefer_pilots(ctx: context.RequestContext, replaced: record.Stored, successor_id: str) -> None:
+    """Let the processes that have taken a change go first with its successor, so that the others risk neither."""
+    queues, table, change = ctx.component(_Queues), ctx.component(followers.Reports).table, replaced.change
+    entries = (item for folder in table.folders(change.prefix) for item in table.by_folder[folder].items())
+    pilots = {key for key, one in entries if change.is_written and _has_taken(one.ack, change.revision)}
+    assert ctx.kv is not None, "the leader always has a keyspace"
+    running = {one.change.id for one in ctx.kv.owned.staged.values() if one.is_running}
+    queues.pilots = {own: keys for own, keys in queues.pilots.items() if own in running}
+    queues.pilots[successor_id] = pilots or queues.pilots.get(change.id, set())
+
+
+def _has_taken(ack: readers.Ack, revision: int) -> bool:
+    is_restarting = ack.turn is not None and ack.turn.phase == "holding"
+    return not ack.closed and (is_restarting or (ack.revision >= revision and not ack.awaits_turn))
+
+
+def _yields_to_pilot(ctx: context.RequestContext, account: str, ack: readers.Ack) -> bool:
+    table, pilots = ctx.component(followers.Reports).table, ctx.component(_Queues).pilots
+    for change in (one.change for one in _list_written(ctx, ack.prefix)) if pilots else ():
+        own = pilots.get(change.id, set())
+        if (account, ack.prefix, ack.id) not in own and ctx.clock.wall() < change.stages[-1].delivered + HEAD_START_S:
+            entries = (table.get(key) for key in own if key[:2] == (account, ack.prefix))
+            if any(one and one.ack.program == ack.program and not one.ack.closed for one in entries):
+                return True
+    return False
 
 
 def answer(ctx: context.RequestContext, account: str, ack: readers.Ack) -> readers.Acked:
     """Respond to a report that the table has just received."""
+    if ack.awaits_turn and _yields_to_pilot(ctx, account, ack):
+        waiting = readers.TurnDecision(reason="its turn comes after the replica that had the replaced change")
+        return readers.Acked(next_s=turns.ASK_S, turn=waiting if ack.turn else msgspec.UNSET)
     if ack.turn is None:
         return _answer_live_process(ctx, account, ack) if ack.staged else readers.Acked()
     changes = (one.change for one in _list_written(ctx, ack.prefix)) if ack.turn.phase == "asking" else ()

@@ -90,6 +90,8 @@ class World(people_world.World):
 
         def call(ask):
             route, request = terminal.understood(ask)
+            if route.verb is V.KV_STAGE:
+                request = msgspec.structs.replace(request, request=ask.headers["Idempotency-Key"])
             cli.system.answers[route.verb] = anyio.from_thread.run(respond, route, request)
             return terminal.System.call(cli.system, ask)
 

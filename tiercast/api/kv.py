@@ -313,6 +313,8 @@ class Usage(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the coordinator hides the keys that hold types, so that a client may write them."""
     decides_stages: bool = False
     """Whether the coordinator takes a staged change of any keys, and decides whether it needs stages."""
+    replaces_changes: bool = False
+    """Whether a write to a key on trial replaces its change, and a change may have `replaces` and `restates`."""
 
 
 class ReadHistory(_Request, frozen=True, forbid_unknown_fields=True, kw_only=True):

@@ -12,11 +12,12 @@ from tiercast.common import decoding, limits
 
 STAGES, STAGE_S = ("1", "10%", "rest"), 30.0
 NO_STAGES = ("none",)
+FIRST_REPORTS = "the first reports"  # what a stage waits for until the programs have been asked
 RUNNING, PASSED, WENT_BACK, STUCK = "running", "passed", "went_back", "stuck"
 ABORTED, SUPERSEDED, REJECTED = "aborted", "superseded", "rejected"
 _State = Annotated[str, decoding.open_enum(RUNNING, PASSED, WENT_BACK, STUCK, ABORTED, SUPERSEDED, REJECTED)]
 STAGED, CONFLICT, BUSY, COLLECTING = "staged", "conflict", "busy", "collecting"
-AT_ONCE = UNREAD, FAILING, UNTRIED, DIRECT = "unread", "failing", "untried", "direct"
+AT_ONCE = UNREAD, FAILING, UNTRIED, DIRECT, PROVEN = "unread", "failing", "untried", "direct", "proven"
 _Outcome = Annotated[str, decoding.open_enum("", STAGED, *AT_ONCE, CONFLICT, BUSY, COLLECTING)]
 
 
@@ -51,12 +52,16 @@ class NewChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only
     auto_revert: bool = True
     """If false, the values stay in the folder if the last stage fails."""
     urgent: bool = False
-    """Write at once, and end a running change."""
+    """Write at once, after a running change has gone back."""
     keeps_history: bool = False
     """Give `folder` a history from now on, even if the change is not staged."""
     save_stages: bool = False
     """Store `stages` and `stage_s` as the defaults of `folder`, which needs the right to change its schema."""
     request: str = ""
+    replaces: bool = True
+    """Whether a write to a key on trial replaces that change. If not, the outcome is `conflict`."""
+    restates: bool = False
+    """Whether the types, `schema` and `sections` also replace those of such a change where they equal the folder's."""
 
 
 class SavedStages(msgspec.Struct, frozen=True, kw_only=True):
@@ -124,6 +129,8 @@ class Change(msgspec.Struct, frozen=True, kw_only=True):
     left_for_last: dict[str, tuple[str, ...]] = {}
     """The sites that could prove nothing in an early stage, by cause."""
     waits_for: str = ""
+    trying: str = ""
+    """The processes of the current stage that have the change."""
     cause: str = ""
     """Why the change has not passed."""
     reason: str = ""
@@ -161,16 +168,17 @@ class Found(msgspec.Struct, frozen=True, kw_only=True):
     """
     outcome: _Outcome = ""
     """What becomes of a new change. It is written at once if no program reads its values (`unread`), if all such
-    programs reject the present values or are down (`failing`), if none can try it (`untried`), or on request
-    (`direct`). Nothing is written if a condition is false (`conflict`), if another change is running (`busy`), or if
-    the list of programs is still incomplete (`collecting`).
+    programs reject the present values or are down (`failing`), if none can try it (`untried`), if they have
+    already run with the new values (`proven`), or on request (`direct`). Nothing is written if a condition is false or
+    another change has just come first (`conflict`), if a change of other keys is running (`busy`), or if the
+    list of programs is still incomplete (`collecting`).
     """
     done: kv.Done | None = None
     """The result of a change that was written at once."""
     warnings: tuple[str, ...] = ()
-    """Why no program has tried such a change, and which change it has ended."""
+    """Why no program has tried such a change, and which change a new one has ended or replaced."""
     running: Change | None = None
-    """For `busy`, the change to wait for."""
+    """For `busy`, the change to wait for. For `conflict`, the change that has a key on trial, if that is the cause."""
     expected_s: float = 0.0
     """For `staged`, `busy` and `collecting`, about how long the wait will be."""
     deleted: int = 0

@@ -192,6 +192,11 @@ class Session:
         self._stderr.flush()
         self._line = len(line)
 
+    @property
+    def has_live_line(self) -> bool:
+        """Whether each progress message overwrites the previous one."""
+        return self._stderr.isatty()
+
     def transient(self, text: str) -> None:
         """Print a progress message only if stderr is a terminal."""
         if self._stderr.isatty():

@@ -193,11 +193,11 @@ def put(  # noqa: PLR0913 one for each option
     """Set the value of a key.
 
     If VALUE is `-` or is omitted, the value is read from standard input, which must not be empty. To write an
-    empty value, give '' as VALUE. If the condition of --if-absent or --if-revision is not met, nothing is changed and
-    the exit code is 4.
+    empty value, give '' as VALUE. If the condition of --if-absent or --if-revision is not met, or if the key is on
+    trial, nothing is changed and the exit code is 4.
 
     If programs read the key, the change goes in stages and goes back if one of them fails, as for `kv apply`. A write
-    with a lease, a TTL or a condition always takes effect at once. The command returns when the reachable servers and
+    with a lease or a TTL always takes effect at once. The command returns when the reachable servers and
     programs have the value. The exit code is 5 if a program rejects it, and 6 after a timeout.
 
     With --local, the command sets a key that the local server reports, and returns when the key is on that server's
@@ -210,9 +210,10 @@ def put(  # noqa: PLR0913 one for each option
         )
     if site is not None and socket is not None:
         raise errors.UsageError("--site and --local cannot be used together")
-    if is_immediate := bool(lease or if_absent or if_revision is not None or ttl is not None):
-        writer.reject_stages("--lease, --ttl, --if-absent or --if-revision")
-    if (site, socket) != (None, None) and is_immediate:
+    revision = 0 if if_absent else if_revision
+    if is_immediate := bool(lease or ttl is not None):
+        writer.reject_stages("--lease or --ttl")
+    if (site, socket) != (None, None) and (is_immediate or revision is not None):
         option = "--local" if site is None else "--site"
         raise errors.UsageError(f"--lease, --ttl, --if-absent and --if-revision cannot be used with {option}")
     if site is not None:
@@ -223,21 +224,34 @@ def put(  # noqa: PLR0913 one for each option
         return kv_outbox.write(socket, "put", key, data, writer.local_wait_s(), form)
     data = kv_outbox.read_value(console, value, limits.STORE_VALUE_BYTES)
     if not is_immediate:
-        write = _encode_put(key, data)
-        result = _submit(writer, {"encoding": write.pop("encoding", None), "writes": [write]})
-        return writer.finish(key, result, form, is_single=True)
+        return writer.finish(key, _submit_put(writer, key, data, revision), form, is_single=True)
     request = _encode_put(key, data) | {"lease": lease} | ({} if ttl is None else {"ttl_s": ttl})
-    if if_absent or if_revision is not None:
-        answer = _put_if_revision(console, request, if_revision or 0)
+    if revision is not None:
+        answer = _put_if_revision(console, request, revision)
     else:
         answer = kv_requests.post(console, "put", request)
     _read_result(console, answer)
     return writer.finish(key, kv_writes.Result(msgspec.json.decode(answer.body)), form, is_single=True)
 
 
+def _submit_put(writer: kv_writes.Writer, key: str, data: bytes, revision: int | None) -> kv_writes.Result:
+    write = _encode_put(key, data) | ({} if revision is None else {"revision": revision})
+    request = {"encoding": write.pop("encoding", None), "writes": [write]}
+    if revision is None:
+        return _submit(writer, request)
+    if (result := writer.write_if(request)) is None:
+        found = key_requests.read_all_blocking(writer.console.client(), {"key": key, "keys_only": True})
+        raise _false_condition_error(next(iter(found.items), None))
+    return _warn_of_overrides(writer, result, is_prefix=False)
+
+
 def _submit(writer: kv_writes.Writer, request: dict[str, Any], *, is_prefix: bool = False) -> kv_writes.Result:
-    if (result := writer.write(request)) is None:
-        raise errors.ConflictError("nothing was written, because the keys have just changed", hint="try again")
+    result = writer.write(request)
+    assert result is not None, "the request has no condition"
+    return _warn_of_overrides(writer, result, is_prefix=is_prefix)
+
+
+def _warn_of_overrides(writer: kv_writes.Writer, result: kv_writes.Result, *, is_prefix: bool) -> kv_writes.Result:
     if count := result.fields.get("overriding_sites"):
         writer.console.message(site_text.describe_write(count, is_prefix=is_prefix))
     return result
@@ -274,13 +288,16 @@ def _put_if_revision(console: session.Session, put: dict[str, Any], revision: in
     answer = kv_requests.post(console, "txn", content)
     done = answer.as_(api_kv.Done)
     if not done.succeeded:
-        item = next((item for response in done.responses for item in response.items), None)
-        state = "the key does not exist" if item is None else f"the key has revision {item.mod_revision}"
-        raise errors.ConflictError(
-            f"nothing was changed, because the condition of the write does not hold: {state}",
-            hint="read the current value with `tiercast kv get KEY -o json`",
-        )
+        raise _false_condition_error(next((item for response in done.responses for item in response.items), None))
     return answer
+
+
+def _false_condition_error(item: api_kv.Item | None) -> errors.ConflictError:
+    state = "the key does not exist" if item is None else f"the key has revision {item.mod_revision}"
+    return errors.ConflictError(
+        f"nothing was changed, because the condition of the write does not hold: {state}",
+        hint="read the current value with `tiercast kv get KEY -o json`",
+    )
 
 
 @kv.command("del")

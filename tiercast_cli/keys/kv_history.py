@@ -110,12 +110,11 @@ def revert(key: str, to: str | None, if_revision: int | None, *, prefix: bool, *
     code is 4. --prefix also restores the schema and the sections of an owned folder. Stages and waiting work as for
     `kv apply`.
 
-    If the last change of the key has gone back by itself, the command writes nothing without --to, and succeeds.
+    If the last change of the key has gone back by itself, the command writes nothing without --to, and succeeds. If
+    that change is still on trial, the key leaves it.
     """
     console, review = session.current(), kv_changes.Review(**fields)
     target = {} if to is None else kv_rewind.parse_target(to, console.clock.wall())
-    if if_revision is not None:
-        review.writer.reject_stages("--if-revision")
     if not prefix and "time_ms" not in target:
         while (code := _revert_key(console, key, target.get("revision"), if_revision, review)) is None:
             pass
@@ -147,16 +146,57 @@ def _revert_key(
     console: session.Session, key: str, to: int | None, if_revision: int | None, review: kv_changes.Review
 ) -> int | None:
     """Return the exit code, or None if the command has waited for another change, and must begin again."""
-    found = key_requests.read_history_blocking(console.client(), key, limits.KV_HISTORY_ENTRIES, prefix=False)
-    writer, last = review.writer, staged_changes.Found()
+    writer, last, is_key = review.writer, staged_changes.Found(), not key.endswith("/")
+    found = writer.persist(
+        lambda: key_requests.read_history_blocking(console.client(), key, limits.KV_HISTORY_ENTRIES, prefix=False)
+    )
     if to is None:  # after the history, whose revision then guards against a change that goes back in between
-        last = kv_stages.find_last(console, key, key=not key.endswith("/"))
+        last = writer.persist(lambda: kv_stages.find_last(console, key, key=is_key, values=True))
     if _report_return(console, last, review.form):
         return exits.Exit.OK
-    if last.change and last.change.state == staged_changes.RUNNING and not (review.dry_run or writer.urgent):
-        writer.await_end(last.change)
+    running = last.change if last.change and last.change.state == staged_changes.RUNNING else None
+    if running is not None and if_revision is None and _is_on_trial(console, key, running):
+        return _leave_trial(console, key, running, found, review)
+    if running is not None and not (review.dry_run or writer.urgent):
+        writer.await_end(running)
         return None
-    return _restore(console, key, found, to, if_revision, review)
+    if (code := _restore(console, key, found, to, if_revision, review)) is not None:
+        return code
+    if to is None and writer.persist(lambda: kv_stages.find_last(console, key, key=is_key)).has_gone_back:
+        return None
+    raise _changed_error(key)
+
+
+def _is_on_trial(console: session.Session, key: str, running: staged_changes.Change) -> bool:
+    """A coordinator of 0.13.0 would let the change pass before it takes another write."""
+    is_changed = any((one.key, one.section) == (key_names.absolute(key), "") for one in running.values)
+    return is_changed and kv_requests.read_usage(console).replaces_changes
+
+
+def _leave_trial(
+    console: session.Session, key: str, running: staged_changes.Change, found: kv.History, review: kv_changes.Review
+) -> int | None:
+    """Give a key on trial the value that it had before. Return None if the change has advanced in the meantime."""
+    name = key_names.absolute(key)
+    stored = review.writer.persist(lambda: kv_changes.read_keys(console, key, prefix=False)).items.get(name.encode())
+    revision, value = (stored.mod_revision, stored.data) if stored else (0, None)
+    if running.is_written:
+        if found.entries and found.entries[0].revision != running.revision:
+            if found.entries[0].revision < running.revision:
+                return None
+            raise _changed_error(key)
+        is_new = any(one.old is None for one in running.values if (one.key, one.section) == (name, ""))
+        revision, value = found.mod_revision, None if is_new else _previous_value(key, found).data
+    elif revision != found.mod_revision:
+        return None
+    if review.dry_run:
+        console.say(f"the value of {_quote(key)} that {running.author} has on trial would go back")
+        return exits.Exit.CHANGES if review.detailed_exitcode else exits.Exit.OK
+    request = {"writes": [{"key": name.encode(), "value": value, "revision": revision}], "encoding": "base64"}
+    if (result := review.writer.write(request)) is None:
+        return None
+    code = exits.Exit.CHANGES if review.detailed_exitcode else exits.Exit.OK
+    return review.writer.finish(key, result, review.form, is_single=True) or code
 
 
 def _restore(
@@ -166,7 +206,8 @@ def _restore(
     to: int | None,
     if_revision: int | None,
     review: kv_changes.Review,
-) -> int:
+) -> int | None:
+    """Return the exit code, or None if the key has changed since `found`."""
     if not found.entries:
         raise key_requests.no_history_error(key, found)
     if if_revision not in {None, found.entries[0].revision}:
@@ -180,14 +221,16 @@ def _restore(
         stored = kv_changes.read_keys(console, key, prefix=False).items.get(name)
         plan.changes += [] if is_same else [kv_changes.KeyChange(name, stored, target.data)]
         return kv_changes.review_and_write(console, plan, lambda: plan, review)
-    if lease or if_revision is not None:
+    if lease:
         result = _put_at_once(console, found.mod_revision, target, lease)
     else:
-        result = review.writer.write(
-            {"writes": [{"key": name, "value": target.data, "revision": found.mod_revision}], "encoding": "base64"}
-        )
+        request = {
+            "writes": [{"key": name, "value": target.data, "revision": found.mod_revision}],
+            "encoding": "base64",
+        }
+        result = review.writer.write(request) if if_revision is None else review.writer.write_if(request)
     if result is None:
-        raise _changed_error(key)
+        return None
     if not (result.code or result.is_running):
         console.message(f"restored the value of revision {target.revision}")
     if is_same:

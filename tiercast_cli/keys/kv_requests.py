@@ -13,6 +13,10 @@ from tiercast_cli.console import exits, session
 from tiercast_core.support import prefixes
 
 AGAIN_S = 1.0
+PATIENCE_S = 30.0  # several times as long as a failover
+UNKNOWN = frozenset({"unknown_outcome", "lost", "timed_out"})
+"""The codes of the errors after which a write may or may not have taken effect."""
+_REPEATABLE = frozenset({"put", "txn", "staged"})
 
 
 class Wait(NamedTuple):
@@ -27,9 +31,45 @@ class Wait(NamedTuple):
     """Wait only for the programs at this site."""
 
 
-def post(console: session.Session, path: str, parameters: dict[str, Any] | None = None) -> api_client.Answer:
-    """Send a POST request to the key-value API. If `parameters` is None, the request has no body."""
-    return console.post(f"{key_requests.KV}/{path}", b"" if parameters is None else parameters)
+def post(
+    console: session.Session, path: str, parameters: dict[str, Any] | None = None, codes: Collection[str] = ()
+) -> api_client.Answer:
+    """Send a POST request to the key-value API. If `parameters` is None, the request has no body.
+
+    A write of keys is sent again with the same idempotency key after an unknown outcome, and after the errors `codes`.
+    """
+    ask = console.build_post(f"{key_requests.KV}/{path}", b"" if parameters is None else parameters)
+    send = functools.partial(console.client().call, ask)
+    return (
+        persist(console, send, {*codes, *UNKNOWN}, is_write=True)
+        if path in _REPEATABLE
+        else persist(console, send, codes)
+    )
+
+
+def persist[Result](
+    console: session.Session, call: Callable[[], Result], codes: Collection[str], *, is_write: bool = False
+) -> Result:
+    """Repeat a call for up to `PATIENCE_S`, if it fails with one of some codes. From then on, any temporary error
+    counts. Raises `UnknownOutcomeError` if a write may have taken effect.
+    """
+    deadline, unknown = None, ""
+    while True:
+        try:
+            return call()
+        except errors.TiercastError as error:
+            code, now = api_client.code_of(error), console.clock.monotonic()
+            if code not in (codes if deadline is None else errors.TEMPORARY):
+                raise
+            unknown = unknown or (error.message if is_write and code in UNKNOWN else "")
+            if deadline is None:
+                deadline = now + PATIENCE_S
+                console.progress(f"{error.message}; retrying")
+            elif now >= deadline and unknown:
+                raise errors.UnknownOutcomeError(unknown, hint="read the keys before you repeat the command") from error
+            elif now >= deadline:
+                raise
+        console.sleep(AGAIN_S)
 
 
 def read_usage(console: session.Session) -> api_kv.Usage:

@@ -16,12 +16,13 @@ from tiercast.common import key_names, limits
 from tiercast_cli.console import exits, options, session
 from tiercast_cli.console.output import printing
 from tiercast_cli.keys import kv_published, kv_requests
-from tiercast_cli.keys.settings import kv_stages
+from tiercast_cli.keys.settings import kv_progress, kv_stages
 lazy from tiercast_core.document import rollout_settings
 
 _Request = Mapping[str, Any]
+_LONGEST_PAUSE_S: Final = 0.1  # before a change is sent again after a conflict
 _STAGE_OPTIONS: Final = options.combine(
-    click.option("--urgent", is_flag=True, help="Write at once, end a running change, and never go back."),
+    click.option("--urgent", is_flag=True, help="Write at once, and never go back. A running change goes back first."),
     click.option(
         "--stages",
         metavar="1,10%,rest",
@@ -67,6 +68,8 @@ class Writer(msgspec.Struct):
     stage_s: float | None = None
     auto_revert: bool | None = None
     require_pilot: bool | None = None
+    has_contact: bool = False
+    """Whether a coordinator has responded, so that an address without an answer is an outage and not a mistake."""
 
     @property
     def names_stages(self) -> bool:
@@ -86,9 +89,46 @@ class Writer(msgspec.Struct):
 
     def write(self, request: _Request) -> Result | None:
         """Submit a change that does not depend on a plan, and follow it. Return None if its condition is false."""
-        while (found := self.submit(request)).running is not None:
-            self.await_end(found.running, found.expected_s)
-        return None if found.outcome == staged_changes.CONFLICT else self.follow(request, found)
+        has_condition = any("revision" in one for one in request["writes"])
+        while (found := self.submit(request)).outcome in {staged_changes.BUSY, staged_changes.CONFLICT}:
+            if found.outcome == staged_changes.CONFLICT and found.running is not None:
+                raise errors.ConflictError(
+                    f"nothing was changed, because the key is on trial in a change by {found.running.author}",
+                    hint="when that change has ended, read the key again with `tiercast kv get KEY -o json`",
+                )
+            if found.running is not None:
+                self.await_end(found.running, found.expected_s)
+            elif has_condition:
+                return None
+            else:
+                self.console.sleep(self.console.random.uniform(0, _LONGEST_PAUSE_S))
+        return self.follow(request, found)
+
+    def write_if(self, request: _Request) -> Result | None:
+        """Like `write`, for one put with a `revision`. Raises `ConflictError` while the key is on trial, so that two
+        such puts never both succeed. A coordinator of 0.13.0 cannot promise that, and gets a transaction instead.
+        """
+        if self.persist(lambda: kv_requests.read_usage(self.console)).replaces_changes:
+            return self.write({**request, "replaces": False})
+        self.reject_stages("a condition, until the coordinator has been upgraded")
+        (put,) = request["writes"]
+        content = {
+            "compare": [{"key": put["key"], "target": "mod", "number": put["revision"]}],
+            "success": [{"op": "put", "key": put["key"], "value": put["value"]}],
+            "encoding": request["encoding"] or "",
+        }
+        fields = msgspec.json.decode(kv_requests.post(self.console, "txn", content).body)
+        return Result(fields) if fields.get("succeeded", True) else None
+
+    def persist[T](self, read: Callable[[], T]) -> T:
+        """Make some reads, and start them again if a failover interrupts them."""
+        result, self.has_contact = kv_requests.persist(self.console, read, self._list_passing_errors()), True
+        return result
+
+    def _list_passing_errors(self) -> frozenset[str]:
+        if self.wait is None:
+            return frozenset()
+        return errors.TEMPORARY if self.has_contact else errors.TEMPORARY - {errors.UnreachableError.code}
 
     def submit(self, request: _Request, *, is_dry_run: bool = False) -> staged_changes.Found:
         """Send the fields of `staged_changes.NewChange` that do not come from the options."""
@@ -101,11 +141,13 @@ class Writer(msgspec.Struct):
                 deadline = now() + found.expected_s + (self.wait or kv_requests.Wait()).timeout_s
                 self.console.message(
                     "waiting for the programs to report after a restart or failover (up to "
-                    f"{kv_stages.format_estimate(found.expected_s)}); --urgent writes at once"
+                    f"{kv_progress.format_estimate(found.expected_s)}); --urgent writes at once"
                 )
             elif now() >= deadline:
                 raise errors.TimedOutError("nothing was written, because the list of programs is still incomplete")
             self.console.sleep(kv_stages.POLL_S)
+        for warning in found.warnings if found.outcome == staged_changes.CONFLICT else ():
+            self.console.message(f"warning: {warning}")
         return found
 
     def await_end(self, other: staged_changes.Change, expected_s: float = 0.0) -> None:
@@ -119,19 +161,21 @@ class Writer(msgspec.Struct):
         for warning in found.warnings:
             self.console.message(f"warning: {warning}")
         if found.done is not None:
+            if found.outcome == staged_changes.PROVEN:
+                self.console.message("no trial is needed, because the programs have already run with these values")
             return Result(msgspec.to_builtins(found.done))
         change, say = found.change, say or self.console.message
         assert change is not None, "a change that is not written at once is staged"
         self.console.message(kv_stages.announce(change, found.expected_s))
         writes = request.get("writes", ())
-        if "folder" not in request and len(writes) == 1 and writes[0]["value"] is not None:
-            self.console.message("hint: to change several keys in that time, put them into a file for `kv apply`")
+        if "folder" not in request and len(writes) == 1 and kv_stages.is_second_in_a_row(change):
+            self.console.message(kv_stages.advise_on_several_keys(change))
         kv_stages.print_stages(self.console, change, say)
         if self.wait is None:
             self.console.message(kv_stages.describe_continuation(change))
         else:
             limit_s = float("inf") if self.names_stages else found.expected_s + self._find_patience_s()
-            change = kv_stages.follow(self.console, change, say, limit_s)
+            change = kv_stages.follow(self.console, change, say, found.expected_s, limit_s)
         is_running = change.state == staged_changes.RUNNING
         code = exits.Exit.OK if is_running else kv_stages.exit_code(change)
         responses = tuple(
@@ -164,7 +208,8 @@ class Writer(msgspec.Struct):
         flags = {"auto_revert": self.auto_revert is not False, "require_pilot": self.require_pilot is not False}
         fields = {**request, **chosen, **flags, "urgent": self.urgent}
         given = {name: one for name, one in fields.items() if one is not None}
-        return kv_requests.post(self.console, path, given).as_(staged_changes.Found)
+        answer, self.has_contact = kv_requests.post(self.console, path, given, self._list_passing_errors()), True
+        return answer.as_(staged_changes.Found)
 
 
 def _limit_conditions(writes: list[dict[str, Any]]) -> list[dict[str, Any]]:

@@ -70,6 +70,15 @@ def _invert_sections(old_text: bytes, new_text: bytes, later_texts: Sequence[byt
     return _join(result, _order(old, new, later[-1])), sorted(kept)
 
 
+def rebase_sections(old_text: bytes, new_text: bytes, onto_text: bytes) -> bytes:
+    """Make the change from `old_text` to `new_text` to other sections."""
+    old, new, onto = split(old_text), split(new_text), split(onto_text)
+    result = {part: value for part, value in onto.items() if part in new or part not in old}
+    result |= dict(new.items() - old.items())
+    selectors = [[selector for selector, kind, _ in one if kind == _SECTION] for one in (onto, new)]
+    return _join(result, list(dict.fromkeys((*selectors[0], *selectors[1]))))
+
+
 def _order(old: _Parts, new: _Parts, current: _Parts) -> list[str]:
     """Return the selectors in their earlier order, unless a later write has added or moved one."""
     before, written, now = ([selector for selector, kind, _ in one if kind == _SECTION] for one in (old, new, current))

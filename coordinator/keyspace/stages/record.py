@@ -11,13 +11,15 @@ from typing import Final
 import msgspec
 
 from coordinator.keyspace.sites import sections
-from coordinator.keyspace.stages import withdrawals
+from coordinator.keyspace.stages import proofs, withdrawals
 from coordinator.store import commands, port
 from tiercast.api import staged_changes
 
 EARLIER: Final = 10  # outcomes of previous changes
 CLIENTS: Final = ""  # the site of the coordinator's clients, which read the base
-_Withdrawal = withdrawals.Withdrawal  # within `Record`, a field hides the module
+_Withdrawal = withdrawals.Withdrawal  # within `Record`, fields hide the modules
+_Proof = proofs.Proof
+_Transition = proofs.Transition
 
 
 class FolderPatch(msgspec.Struct, frozen=True):
@@ -52,6 +54,13 @@ class Witness(msgspec.Struct, frozen=True, array_like=True):
     digest: bytes
 
 
+class Requested(msgspec.Struct, frozen=True, array_like=True):
+    """The options that a request or its folder has set. None stands for the default."""
+
+    stages: tuple[str, ...] | None = None
+    stage_s: float | None = None
+
+
 class Record(msgspec.Struct, frozen=True):
     change: staged_changes.Change
     generation: int
@@ -81,6 +90,16 @@ class Record(msgspec.Struct, frozen=True):
     """If the change went back, and no other change has been submitted since, its `FolderPatch.names`."""
     undone_at: int = 0
     """The revision at which it went back. That transaction stores it as 0."""
+    proofs: tuple[_Proof, ...] = ()
+    """The states of the folder that have worked. They outlast the change."""
+    transition: _Transition | None = None
+    requested: Requested = Requested()
+    replaced: tuple[int, ...] = ()
+    """The `Change.revision` of each of the changes in a row that this one has replaced."""
+    returning: tuple[bytes, ...] = ()
+    """The digests of the witnesses of those changes."""
+    authors: dict[bytes, str] = {}
+    """The accounts whose values this change has kept from those changes, by the name of the key."""
 
     @property
     def trial_sites(self) -> dict[str, int]:
@@ -96,12 +115,31 @@ class Record(msgspec.Struct, frozen=True):
     def with_change(self, **fields: object) -> Record:
         return msgspec.structs.replace(self, change=msgspec.structs.replace(self.change, **fields))
 
+    def after(self, last: Record) -> Record:
+        """Take over what outlasts the folder's previous change."""
+        kept = withdrawals.keep_latest(last.withdrawals, EARLIER)
+        return msgspec.structs.replace(
+            self.with_change(earlier=outcomes(last.change)), withdrawals=kept, proofs=last.proofs
+        )
+
+    def with_proofs(self, present: bytes, wall: float) -> Record:
+        """Record what a change has proved that passes now. `present` is the digest of its folder."""
+        if (own := self.transition) is None:  # release 0.13.0 has started the change
+            return self
+        programs = tuple(sorted({one.digest for one in self.witnesses}.difference(self.unconfirmed, self.crashing)))
+        found = [proofs.Proof(own.after, own.version, wall, programs)] * (present == own.after)
+        if not {one.digest for one in self.witnesses}.intersection(self.unconfirmed):
+            found.append(proofs.Proof(own.before, own.version, self.change.started, programs))
+        return msgspec.structs.replace(self, proofs=proofs.add(self.proofs, found))
+
     def ended(self, wall: float, **fields: object) -> Record:
         change = self.with_change(ended=wall, **fields).change
         has_gone_back = change.state in {staged_changes.WENT_BACK, staged_changes.ABORTED}
+        failed = self.transition.after if self.transition and change.state != staged_changes.PASSED else b""
         return Record(
             change, self.generation, self.key_count, self.has_sections, withdrawals=self.withdrawals,
             undone=self.new.names if has_gone_back else (),
+            proofs=tuple(one for one in self.proofs if one.state != failed),
         )  # fmt: skip
 
 
@@ -113,7 +151,7 @@ class Stored:
 
     def __init__(self, item: port.KeyValue) -> None:
         self.revision, self._data, self.size_bytes = item.mod_revision, item.value, len(item.value)
-        self.waits_for = "the first reports"
+        self.waits_for, self.trying = staged_changes.FIRST_REPORTS, ""
 
     @functools.cached_property
     def record(self) -> Record:
@@ -136,7 +174,11 @@ class Stored:
         return self.change.state == staged_changes.RUNNING
 
     def describe(self) -> staged_changes.Change:
-        return msgspec.structs.replace(self.change, waits_for=self.waits_for) if self.is_running else self.change
+        return (
+            self.record.with_change(waits_for=self.waits_for, trying=self.trying).change
+            if self.is_running
+            else self.change
+        )
 
     @functools.cached_property
     def new_sections(self) -> sections.Sections | None:
@@ -146,13 +188,17 @@ class Stored:
     @functools.cached_property
     def staged_names(self) -> set[bytes]:
         """The names of the keys that a running change writes, in the base or in any section."""
-        changed = _list_values(self.record.old.sections) ^ _list_values(self.record.new.sections)
-        return {*self.record.new.values, *(name.encode() for _, name, _ in changed)}
+        return {*self.record.new.values, *list_changed_names(self.record.old.sections, self.record.new.sections)}
 
     def writes_any(self, selected: Iterable[tuple[bytes, bool]]) -> bool:
         """Return whether the change writes one of some keys, each of which comes with whether it is a prefix."""
         own = {self.change.prefix.encode() + name for name in self.staged_names}
         return any(any(one.startswith(key) for one in own) if is_prefix else key in own for key, is_prefix in selected)
+
+
+def list_changed_names(old_sections: bytes | None, new_sections: bytes | None) -> set[bytes]:
+    """Return the names of the keys that differ in any section."""
+    return {name.encode() for _, name, _ in _list_values(old_sections) ^ _list_values(new_sections)}
 
 
 def _list_values(text: bytes | None) -> set[tuple[str, str, str | None]]:

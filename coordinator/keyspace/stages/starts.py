@@ -14,7 +14,7 @@ from typing import Final
 
 import msgspec
 
-from coordinator.keyspace.stages import baselines, observations, record, selection, verdicts
+from coordinator.keyspace.stages import baselines, observations, record, replacements, selection, verdicts
 from tiercast.common import wording
 
 SETTLE_S: Final = 35.0  # for the programs to confirm the previous values; after a failover, they need 30 s
@@ -39,6 +39,10 @@ class StageStart:
             return verdicts.Verdict(verdicts.Kind.WAIT, "the end of the freeze")
         if earlier.kind is not verdicts.Kind.PASS:
             return earlier
+        returning = replacements.find_returning(self._record, seen, self._differences.keys() - set(seen.offline_sites))
+        if returning and now - self._began_at < replacements.RETURN_S:
+            names = wording.listing(sorted(set(map(observations.describe, returning))))
+            return verdicts.Verdict(verdicts.Kind.WAIT, f"the return of {names} from the replaced change")
         failed_changes = baselines.find_failed_changes(change.earlier, wall)
         baseline = baselines.take(seen, change.prefix, self._differences, failed_changes)
         ready = (change.stage > 1 and baseline.sites(_READY)) or baseline.sites(_READY, *baselines.IMPAIRED)

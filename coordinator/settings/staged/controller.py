@@ -13,7 +13,7 @@ from typing import Final
 import anyio
 
 from coordinator.keys import site_changes
-from coordinator.keyspace.stages import absences, observations, record, starts, verdicts
+from coordinator.keyspace.stages import absences, observations, progress, record, starts, verdicts
 from coordinator.request import context
 from coordinator.settings import server_readers
 from coordinator.settings.staged import steps, surveys
@@ -227,6 +227,9 @@ async def _observe(
 async def _watch(ctx: context.RequestContext, run: _Run, evaluator: verdicts.StageEvaluator, hold_s: float) -> None:
     change = run.stored.change
     if seen := await _observe(ctx, run, change.reached_sites, includes_clients=change.is_in_last_stage, hold_s=hold_s):
+        if (trying := progress.describe_trying(change, seen)) != run.stored.trying:
+            run.stored.trying = trying
+            ctx.views_changed()
         await _conclude(ctx, run, evaluator.observe(seen, ctx.clock.monotonic()))
 
 

@@ -11,7 +11,7 @@ import msgspec
 from coordinator.keys import followers, site_changes
 from coordinator.keyspace import owned_folders
 from coordinator.keyspace.sites import evaluation
-from coordinator.keyspace.stages import baselines, observations, record, selection
+from coordinator.keyspace.stages import baselines, observations, proofs, record, selection
 from coordinator.request import context
 from coordinator.settings.staged import folders, steps, surveys
 from coordinator.state import keys
@@ -36,6 +36,10 @@ class Options(NamedTuple):
     has_own_stages: bool
     """Whether the request has given the stages."""
     requires_pilot: bool
+    requested: record.Requested
+    """The stages and the time that the request or the folder has set."""
+    wants_trial: bool = False
+    """Whether the request sets either, and so asks for a trial even of values that have worked."""
 
 
 def combine_options(
@@ -54,7 +58,29 @@ def combine_options(
         request.auto_revert,
         has_own_stages,
         request.require_pilot and has_own_stages,
+        record.Requested(stages, stage_s),
+        has_own_stages or request.stage_s is not msgspec.UNSET,
     )
+
+
+def inherit_options(
+    request: staged_changes.NewChange, replaced: record.Record, *, keeps_keys: bool, is_quick: bool
+) -> Options:
+    """Return the options of a change that replaces another one, whose options are its defaults. If it `keeps_keys` of
+    that change, it can neither shorten their trial nor take their pilot away.
+    """
+    last, (stages, stage_s) = replaced.change, msgspec.structs.astuple(replaced.requested)
+    if keeps_keys:
+        is_shorter = request.stage_s is not msgspec.UNSET and request.stage_s < last.stage_s
+        has_pilot = any(one != rollout_settings.REST for one in request.stages or ())
+        request = msgspec.structs.replace(
+            request,
+            stages=request.stages if has_pilot else msgspec.UNSET,
+            stage_s=msgspec.UNSET if is_shorter else request.stage_s,
+            auto_revert=request.auto_revert or last.auto_revert,
+        )
+    defaults = staged_changes.SavedStages(prefix=last.prefix, stages=stages, stage_s=stage_s)
+    return combine_options(request, defaults, is_quick=is_quick)
 
 
 class Planner:
@@ -139,12 +165,55 @@ class Planner:
             absent = {site: one for site, one in conditions.items() if one in baselines.ABSENT}
             self._find_absent_pilots([staged_changes.Stage(selector="", sites=tuple(absent))], conditions)
             return _describe_untried(absent)
-        if seen.is_system_frozen:
-            hint = "nothing was written; wait until the freeze ends, or write a fix at once with --urgent"
-            raise errors.RefusedError("a staged change cannot start, because the whole system is frozen", hint=hint)
+        _reject_freeze(seen)
+        if not self._options.wants_trial and await self._is_proven(outcome, seen, differences):
+            return _Found(outcome=staged_changes.PROVEN)
         change = await self._plan_stages({site: differences[site] for site in sites}, baseline, conditions)
         expected_s = _estimate_s(change, seen, baseline.witnesses)
         return _Found(outcome=staged_changes.STAGED, change=msgspec.structs.replace(change, expected_s=expected_s))
+
+    async def _is_proven(
+        self, outcome: evaluation.Outcome, seen: observations.Observation, differences: selection.Differences
+    ) -> bool:
+        """Return whether the folder returns to a state with which all programs that it concerns have run well."""
+        ctx, folder = self._ctx, self._folder.decode()
+        if (last := steps.keyspace(ctx).owned.staged.get(self._folder)) is None or not last.record.proofs:
+            return False
+        state = await anyio.to_thread.run_sync(proofs.digest, outcome.after)
+        present = [
+            one
+            for one in seen.programs
+            if one.site in differences and not observations.is_job(one) and one.state in observations.REPORTING
+            if any((folder.encode() + own.name).startswith(one.prefix.encode()) for own in differences[one.site])
+        ]
+        own = (one for one in last.record.proofs if one.state == state)
+        return any(proofs.covers(one, seen, present, ctx.state.version, ctx.clock.wall()) for one in own)
+
+    async def plan_replacement(self, outcome: evaluation.Outcome, replaced: record.Record) -> staged_changes.Change:
+        """Plan the successor of a running change, without waiting for any program. The programs at that change's sites
+        do not run with the earlier values, so those sites count as they did when they got it.
+        """
+        ctx, folder, last = self._ctx, self._folder.decode(), replaced.change
+        differences = {site: own for site, own in (await surveys.find_differences(outcome)).items() if own}
+        revision, sites = (await ctx.store.scan(keys.LEASE, limit=1)).revision, differences.keys() - {record.CLIENTS}
+        seen = await surveys.observe(ctx, surveys.Question(folder, revision, sites, includes_clients=True))
+        _reject_freeze(seen := seen._replace(invalid_sites=outcome.table.invalid_sites))
+        failed_changes = baselines.find_failed_changes(last.earlier, ctx.clock.wall())
+        baseline = baselines.take(seen, folder, differences, failed_changes)
+        witnessed = {one.site for one in replaced.witnesses if one.digest not in replaced.unconfirmed}
+        witnessed.update(site for one in last.stages[:-1] for site in one.sites)
+        pilots = [site for one in last.stages[: last.stage] for site in one.sites if site in sites]
+        pilots = [one for one in pilots if one in witnessed and baseline.conditions[one] not in baselines.ABSENT]
+        baseline.conditions.update(dict.fromkeys(pilots, _Condition.READY))
+        if keeps_pilot := bool(pilots) and self._selectors[:1] == ["1"]:
+            self._selectors[0] = f"site:{pilots[0]}"
+        conditions = {site: baseline.conditions[site] for site in sites}
+        change = await self._plan_stages({site: differences[site] for site in sites}, baseline, conditions)
+        if keeps_pilot:
+            first = msgspec.structs.replace(change.stages[0], selector="1", is_required=False)
+            change = msgspec.structs.replace(change, stages=(first, *change.stages[1:]))
+        expected_s = _estimate_s(change, seen, (*baseline.witnesses, *replaced.witnesses))
+        return msgspec.structs.replace(change, expected_s=expected_s)
 
     async def _plan_stages(
         self,
@@ -206,6 +275,12 @@ class Planner:
                 hint = "nothing was written; wait for these sites, or let others try it with --no-require-pilot"
                 raise errors.RefusedError(found[selector], hint=hint)
         return found
+
+
+def _reject_freeze(seen: observations.Observation) -> None:
+    if seen.is_system_frozen:
+        hint = "nothing was written; wait until the freeze ends, or write a fix at once with --urgent"
+        raise errors.RefusedError("a staged change cannot start, because the whole system is frozen", hint=hint)
 
 
 def _has_named_pilot(stage: staged_changes.Stage) -> bool:

@@ -21,7 +21,10 @@ def _find_change(space: transactions.Keyspace, name: bytes, *, is_prefix: bool) 
 
 
 def _index(stored: record.Stored | None) -> str:
-    return "0" if stored is None else f"{stored.revision}.{zlib.crc32(stored.describe().waits_for.encode())}"
+    if stored is None:
+        return "0"
+    change = stored.describe()
+    return f"{stored.revision}.{zlib.crc32((change.waits_for + change.trying).encode())}"
 
 
 async def read(
@@ -80,7 +83,7 @@ async def abort(
         if not stored.is_running:
             if stored.change.has_problem and not (request.keeps_folder and stored.change.state == staged_changes.STUCK):
                 await held.close_problem()
-                held.event = stored.change, f"{caller.name} has closed the problem"
+                held.events.append((stored.change, f"{caller.name} has closed the problem"))
         elif not request.keeps_folder:
             cause = f"aborted by {caller.name}"
             await held.go_back(steps.Ending(staged_changes.ABORTED, cause, account=caller.name))

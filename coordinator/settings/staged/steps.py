@@ -18,14 +18,14 @@ import msgspec
 from coordinator.keys import guarded, site_changes
 from coordinator.keyspace import history_recorder, key_access, owned_folders, schema_problems, transactions
 from coordinator.keyspace.sites import effects, evaluation, resolution, sections, validation
-from coordinator.keyspace.stages import inverse, record, withdrawals
+from coordinator.keyspace.stages import inverse, proofs, record, withdrawals
 from coordinator.request import change_events, context
 from coordinator.settings.staged import folders
 from coordinator.state import keys, records
 from coordinator.store import commands, port
 from tiercast import errors
 from tiercast.api import staged_changes
-from tiercast.common import key_names, wording
+from tiercast.common import key_names, limits, wording
 from tiercast_core import names
 from tiercast_core.document import upward_keys
 from tiercast_core.propagation.keys import site_table
@@ -103,6 +103,50 @@ def find_replaced(
     )
 
 
+async def check_size(new: record.FolderPatch, old: record.FolderPatch, outcome: evaluation.Outcome) -> None:
+    """Raise `TooLargeError` unless a change fits into a record, a transaction and a site table."""
+    await anyio.to_thread.run_sync(site_changes.record_writes, outcome)
+    if (size_bytes := len(msgspec.msgpack.encode((new, old)))) > limits.KV_STAGED_BYTES:
+        raise too_large(f"it has {size_bytes} bytes with the earlier values (limit {limits.KV_STAGED_BYTES})")
+    if sum(not key_names.is_type_marker(name) for name in new.values) > limits.KV_TXN_CONDITIONS:
+        raise too_large(f"it has more than {limits.KV_TXN_CONDITIONS} keys")
+
+
+def too_large(cause: str) -> errors.TooLargeError:
+    hint = "nothing was written; split the change, or write it with --urgent"
+    return errors.TooLargeError(f"the change cannot be staged, because {cause}", hint=hint)
+
+
+def invert(
+    ctx: context.RequestContext, stored: record.Stored, content: evaluation.FolderState
+) -> tuple[record.FolderPatch, list[str]]:
+    """Like `inverse.invert`. A restore can renumber the keys, so only their values count after one. The history shows
+    deletions.
+    """
+    base, space = content.base, keyspace(ctx)
+    is_comparable = stored.record.generation == ctx.state.version.generation
+
+    def later(key: bytes) -> list[bytes]:
+        slots = space.history.index.slots.get(key, ()) if is_comparable else ()
+        return [slot.entry.value or b"" for slot in slots if slot.revision > stored.revision]
+
+    written = {name for name in stored.record.new.values if later(base.folder + name)}
+    for name, entry in base.entries.items():
+        if entry.lease or (is_comparable and entry.mod_revision > stored.revision):
+            written.add(name)
+    schema = space.owned.schemas.get(base.folder)
+    text = b"" if schema is None else None if is_comparable and schema.revision > stored.revision else schema.text
+    versions = (*later(keys.folder_record(keys.KV_SECTIONS, base.folder)), content.sections.text)
+    return inverse.invert(stored.record, inverse.Present(base.values, written, text, versions))
+
+
+def name_keys(named: Sequence[bytes], rights: key_access.Rights) -> str:
+    """List some keys, or only count them unless the caller may read them all."""
+    if all(key.startswith(rights.prefixes(writes=False)) for key in named):
+        return wording.listing(map(_format, named))
+    return wording.count(len(named), "other key")
+
+
 def describe(stored: record.Stored, rights: key_access.Rights) -> staged_changes.Change:
     """Leave out the reason, which can quote any value, unless the caller may read the whole folder."""
     change = stored.describe()
@@ -177,12 +221,17 @@ class HeldFolder:
         self._ctx, self._commit_held, self.content = ctx, commit, content
         self._folder, self._owned = content.base.folder, keyspace(ctx).owned
         self.stored = self._owned.staged.get(self._folder)
-        self.event: tuple[staged_changes.Change, str] | None = None
+        self.events: list[tuple[staged_changes.Change, str]] = []
+        self._successor: tuple[record.Record, tuple[commands.Put, ...]] | None = None
 
     @property
     def running(self) -> record.Stored:
         assert self.stored is not None, "only a recorded change takes a step"
         return self.stored
+
+    def is_at(self, change_id: str) -> bool:
+        """Return whether this change is still running."""
+        return self.stored is not None and self.stored.is_running and self.stored.change.id == change_id
 
     def find_ending(self) -> Ending | None:
         return find_ending(self._ctx, self.running, self.content.base)
@@ -190,11 +239,21 @@ class HeldFolder:
     async def start(self, new: record.Record, others: tuple[commands.Put, ...]) -> None:
         """Record a change, once the previous one has ended, together with `others` of the folder's records."""
         if self.stored is not None:
-            last = self.stored.record
-            new = new.with_change(earlier=record.outcomes(last.change))
-            new = msgspec.structs.replace(new, withdrawals=withdrawals.keep_latest(last.withdrawals, record.EARLIER))
+            new = new.after(self.stored.record)
         await self._commit(new, others, self.content)
-        self.event = new.change, f"started with {wording.count(len(new.change.stages), 'stage')}"
+        self._note_start(new.change)
+
+    def _note_start(self, change: staged_changes.Change) -> None:
+        self.events.append((change, f"started with {wording.count(len(change.stages), 'stage')}"))
+
+    async def replace(
+        self, ending: Ending, new: record.Record, others: tuple[commands.Put, ...]
+    ) -> staged_changes.Change:
+        """Like `go_back`, but the same transaction does what `start` does, unless the change is stuck."""
+        self._successor = new, others
+        if (ended := await self.go_back(ending)).state != staged_changes.STUCK:
+            self._note_start(new.change)
+        return ended
 
     async def deliver(self, new: record.Record, candidate: Candidate) -> None:
         """Give the change to the sites of the current stage or, in the last stage, write it to the folder."""
@@ -212,28 +271,21 @@ class HeldFolder:
         stages[change.stage - 1] = msgspec.structs.replace(stages[change.stage - 1], result=result)
         own = own.with_change(stages=tuple(stages), notes=notes)
         if change.is_in_last_stage:
-            own = own.ended(self._ctx.clock.wall(), state=staged_changes.PASSED)
+            present = await anyio.to_thread.run_sync(proofs.digest, self.content)
+            own = own.with_proofs(present, wall := self._ctx.clock.wall()).ended(wall, state=staged_changes.PASSED)
         else:
             own = own.with_change(stage=change.stage + 1, is_delivered=False)
         await self._commit(own, (), self.content)
-        self.event = own.change, f"stage {change.stage} of {len(stages)}: {result}"
+        self.events.append((own.change, f"stage {change.stage} of {len(stages)}: {result}"))
 
     async def replace_pilots(self, change: staged_changes.Change) -> None:
         await self._commit(msgspec.structs.replace(self.running.record, change=change), (), self.content)
-        self.event = change, change.warnings[-1]
+        self.events.append((change, change.warnings[-1]))
 
-    async def outdate(self, cause: str) -> None:
-        """Record that another change has been written at once. With a `cause`, that ends a running change."""
-        own = self.running.record
-        if not self.running.is_running:
-            await self._commit(msgspec.structs.replace(own, undone=()).with_change(**_CLOSED), (), self.content)
-        elif cause and own.change.is_written:
-            cause += ", and the values stay in the folder"
-            own = own.ended(self._ctx.clock.wall(), state=staged_changes.SUPERSEDED, cause=cause)
-            await self._commit(own, (), self.content)
-            self.event = own.change, f"was superseded: {cause}"
-        elif cause:
-            await self.go_back(Ending(staged_changes.SUPERSEDED, cause))
+    async def forget_return(self) -> None:
+        """Record that another change has been written since this one went back."""
+        own = msgspec.structs.replace(self.running.record, undone=()).with_change(**_CLOSED)
+        await self._commit(own, (), self.content)
 
     async def leave_rejected(self, cause: str, reason: str, notes: tuple[str, ...]) -> None:
         own = self.running.record.ended(
@@ -241,9 +293,10 @@ class HeldFolder:
             has_problem=True,
         )  # fmt: skip
         await self._commit(own, (), self.content)
-        self.event = own.change, f"was written, but has failed: {cause}"
+        self.events.append((own.change, f"was written, but has failed: {cause}"))
 
-    async def go_back(self, ending: Ending) -> None:
+    async def go_back(self, ending: Ending) -> staged_changes.Change:
+        """Return the change as it has ended."""
         own, has_problem = self.running.record, ending.state == staged_changes.WENT_BACK
         ended = own.ended(
             self._ctx.clock.wall(), state=ending.state, cause=ending.cause, reason=ending.reason,
@@ -254,13 +307,16 @@ class HeldFolder:
         else:
             ended = await self._write_return(ended, await anyio.to_thread.run_sync(self._release_pilots))
         outcome = "could not go back" if ended.change.state == staged_changes.STUCK else "went back"
-        self.event = ended.change, f"{outcome} in stage {own.change.stage} of {len(own.change.stages)}: {ending.cause}"
+        self.events.append(
+            (ended.change, f"{outcome} in stage {own.change.stage} of {len(own.change.stages)}: {ending.cause}")
+        )
+        return ended.change
 
     async def close_problem(self) -> None:
         await self._commit(self.running.record.with_change(**_CLOSED), (), self.content)
 
     async def _write_inverse(self, ended: record.Record, account: str) -> record.Record:
-        content, kept = inverse.invert(self.running.record, self._read_present())
+        content, kept = invert(self._ctx, self.running, self.content)
         notes = (f"kept the later writes to {wording.listing(kept)}",) if kept else ()
         try:
             has_changed = bool(find_disturbance(self._ctx, self.running, self.content.base))
@@ -289,26 +345,9 @@ class HeldFolder:
                 withdrawals.find, candidate.outcome, firsts, own.change.revision, own.generation
             )
             ended = msgspec.structs.replace(ended, withdrawals=(*ended.withdrawals, *found))
-        await self._write(ended, candidate, account)
+        new, others = (self._successor[0].after(ended), self._successor[1]) if self._successor else (ended, ())
+        await self._write(new, candidate._replace(keys=(*others, *candidate.keys)), account)
         return ended
-
-    def _read_present(self) -> inverse.Present:
-        """A restore can renumber the keys, so only their values count after one. The history shows deletions."""
-        stored, base, histories = self.running, self.content.base, keyspace(self._ctx).history.index.slots
-        is_comparable = stored.record.generation == self._ctx.state.version.generation
-
-        def later(key: bytes) -> list[bytes]:
-            slots = histories.get(key, ()) if is_comparable else ()
-            return [slot.entry.value or b"" for slot in slots if slot.revision > stored.revision]
-
-        written = {name for name in stored.record.new.values if later(self._folder + name)}
-        for name, entry in base.entries.items():
-            if entry.lease or (is_comparable and entry.mod_revision > stored.revision):
-                written.add(name)
-        schema = self._owned.schemas.get(self._folder)
-        text = b"" if schema is None else None if is_comparable and schema.revision > stored.revision else schema.text
-        versions = (*later(keys.folder_record(keys.KV_SECTIONS, self._folder)), self.content.sections.text)
-        return inverse.Present(base.values, written, text, versions)
 
     def _name_offline_servers(self) -> tuple[str, ...]:
         reached, known = set(self.running.change.reached_sites), self._ctx.convergence
@@ -351,11 +390,12 @@ class HeldFolder:
         new = msgspec.structs.replace(
             new, key_count=count_keys(after.base), has_sections=bool(after.sections), has_schema=has_schema
         )
+        authors = {self._folder + name: one for name, one in new.authors.items() if new.change.is_written}
         branches = transactions.Branches(
             (commands.compare_mod(key, 0 if self.stored is None else self.stored.revision),),
             (commands.put(key, msgspec.msgpack.encode(new)), *writes),
-            author=history_recorder.Author(account),
-            ignores_quota=new.change.state != staged_changes.RUNNING,
+            author=history_recorder.Author(account, others=authors),
+            ignores_quota=new.change.state != staged_changes.RUNNING or self._successor is not None,
         )
         if not (await self._commit_held(branches, "")).succeeded:
             shown = upward_keys.format_key(self._folder)
@@ -373,8 +413,7 @@ async def hold(
         await space.usage.catch_up(space.history.written)  # going back must see every later write in the history
         held = HeldFolder(ctx, (await site_changes.read_content(space, folder))[0], commit)
         yield held
-    if held.event is not None:
-        change, text = held.event
+    for change, text in held.events:
         await _announce(ctx, f"{_format(change.prefix.encode())} by {change.author}: {text}", change, caller)
 
 

@@ -12,6 +12,7 @@ import threading
 import pytest
 
 import tiercast.aio
+from coordinator.keys import staged_writes
 from tests.support import conditions, direct_world
 from tiercast.api import base, kv, readers, staged_changes
 from tiercast.settings import callbacks, sources, staged_keys
@@ -315,3 +316,35 @@ def test_a_granted_turn_lets_the_process_read_again(monkeypatch):
     assert (grants, turn.hold_back({"a": "1"}, new, bool).keys, turn.request) == ([1], {"a": "1"}, (0, False))
     turn.note_read()
     assert turn.hold_back({"a": "1"}, new, bool) is new
+
+
+def test_the_process_that_had_a_typo_tries_its_correction_and_the_others_get_neither(folder):
+    seen = [[], [], []]
+    with contextlib.ExitStack() as stack:
+        for own in seen:
+            stack.enter_context(folder.system.client().settings(folder.prefix, Shop, on_change=own.append))
+        folder.await_readers(current=3)
+        folder.stage(mode="typo", retired=None)
+        folder.await_readers(current=1, queued=2)
+        written = folder.change.revision
+        stored = folder.system.mic.ctx.kv.owned.staged
+        conditions.until(lambda: "pid" in stored[f"/kv/{folder.prefix}".encode()].describe().trying, "a name")
+        folder.stage(mode="new")
+        assert written in staged_writes.find(stored, f"/kv/{folder.prefix}".encode(), written)
+        conditions.until(lambda: any(own[-1:] == [Shop("new")] for own in seen), "a process has the correction")
+        assert sorted([one.mode for one in own] for own in seen) == [[], [], ["typo", "old", "new"]]
+        assert len(stored[f"/kv/{folder.prefix}".encode()].record.unconfirmed) == 0
+
+
+def test_an_urgent_write_reaches_all_processes_without_the_values_on_trial(folder):
+    seen = [[], [], []]
+    with contextlib.ExitStack() as stack:
+        for own in seen:
+            stack.enter_context(folder.system.client().settings(folder.prefix, Shop, on_change=own.append))
+        folder.await_readers(current=3)
+        folder.stage(mode="untried")
+        folder.await_readers(current=1, queued=2)
+        switch = staged_changes.Write(key=f"{folder.prefix}banner", value="closed")
+        folder.system.request(V.KV_STAGE, staged_changes.NewChange(writes=(switch,), urgent=True))
+        conditions.until(lambda: all(own[-1:] == [Shop("old", "closed", "yes")] for own in seen), "all have the write")
+    assert [one for own in seen for one in own if one.mode == "untried"] == [Shop("untried", "", "yes")]

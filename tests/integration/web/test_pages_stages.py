@@ -99,7 +99,7 @@ async def test_an_urgent_edit_is_followed_until_the_programs_have_rejected_it(fo
     await expect(folder.outcome).to_contain_text(REASON)
 
 
-async def test_a_deletion_and_a_revert_go_in_stages(folder):
+async def test_a_deletion_goes_in_stages_and_its_revert_needs_none(folder):
     await folder.open()
     folder.tills.pauses_at = lambda values: "copies" not in values
     await folder.click(f"Delete /kv/{folder.tills.folder}copies")
@@ -113,7 +113,7 @@ async def test_a_deletion_and_a_revert_go_in_stages(folder):
     await folder.person.go(f"key/{folder.tills.folder}copies")
     await folder.page.get_by_role("button", name="Revert to this value").click()
     await folder.click("Revert")
-    await expect(folder.outcome).to_contain_text("Your change has passed")
+    await expect(folder.outcome).to_contain_text("at store revision")
     assert await folder.value("copies") == "1"
 
 

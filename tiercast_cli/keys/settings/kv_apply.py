@@ -95,8 +95,9 @@ def apply(source: Sequence[str], prefix: str, *, prune: bool, no_schema: bool, *
     """Make the keys in the folder PREFIX match YAML, JSON, TOML, .env or .properties files.
 
     Later files override earlier ones. The command shows the difference, asks for confirmation, and writes the keys, the
-    sections and the schema in one transaction. If the difference has changed in the meantime, nothing is written and
-    the exit code is 4. To get a first FILE, run `tiercast kv export PREFIX -o yaml`.
+    sections and the schema in one transaction. If the difference changes after you have confirmed it, nothing is
+    written and the exit code is 4. With --yes, the command plans again. To get a first FILE, run
+    `tiercast kv export PREFIX -o yaml`.
 
     If programs read the changed values, one site or replica tries them first, and the change goes back if a program
     fails. The command returns when the reachable servers and programs have the settings. The exit code is 5 if a
@@ -124,9 +125,9 @@ def apply(source: Sequence[str], prefix: str, *, prune: bool, no_schema: bool, *
         )
     has_env_file = settings_formats.ENV in (settings_formats.format_of_name(name) for name, _ in files)
     content = _Input(layers, sites, change, prefix, has_env_file)
-    make_plan = functools.partial(_plan, console, folder, content, prune=prune)
+    make_plan = functools.partial(_plan, console, folder, content, prune=prune, overwrite=given["overwrite"])
     try:
-        plan = make_plan()
+        plan = given["writer"].persist(make_plan)
     except kv_checks.SchemaError as error:
         if isinstance(error, kv_checks.SelectorError) or not (sites or len(source) > 1):
             raise
@@ -172,7 +173,7 @@ def _read_layers(
         raise findings.InvalidError(list(map(kv_file.without_quotations, error.findings)), {}) from None
 
 
-def _plan(console: session.Session, folder: str, given: _Input, *, prune: bool) -> kv_changes.Plan:
+def _plan(console: session.Session, folder: str, given: _Input, *, prune: bool, overwrite: bool) -> kv_changes.Plan:
     stored, usage = kv_changes.read_keys(console, folder), kv_requests.read_usage(console)
     plan = kv_changes.Plan(folder, _read_schemas(console, folder, given.change))
     kv_mistakes.check_prefix(given.prefix, stored)
@@ -194,7 +195,7 @@ def _plan(console: session.Session, folder: str, given: _Input, *, prune: bool) 
     _check_names(folder, desired, usage)
     changes = (kv_changes.KeyChange(key, stored.items.get(key), new) for key, new in desired.items())
     plan.changes += [one for one in changes if one.is_needed]
-    plan.kept_revisions = {item.mod_revision for key, item in stored.items.items() if desired.get(key) == item.data}
+    plan.kept = [item for key, item in stored.items.items() if desired.get(key) == item.data]
     others = {key: item for key, item in stored.items.items() if key not in desired}
     others = without_transient(others, usage, plan.notes)
     folders = {(folder + name).encode() for name in key_tree.folders(wanted.texts)}
@@ -221,17 +222,23 @@ def _plan(console: session.Session, folder: str, given: _Input, *, prune: bool) 
         kv_types.add_to_plan(
             stored, plan, (one for one in markers if not matcher.matching_prefix(one.encode())), sections or ()
         )
-    return _add_context(console, plan, stored, usage)
+    return _add_context(console, plan, stored, usage, kv_overwrites.Files(desired, given.change, prune, overwrite))
 
 
 def _add_context(
-    console: session.Session, plan: kv_changes.Plan, stored: kv_changes.Stored, usage: kv.Usage
+    console: session.Session,
+    plan: kv_changes.Plan,
+    stored: kv_changes.Stored,
+    usage: kv.Usage,
+    files: kv_overwrites.Files,
 ) -> kv_changes.Plan:
     """Add what a complete plan means for the folder's history and for the changes of others."""
     folder = plan.prefix
     plan.guard = plan.guard or kv.FolderGuard(prefix=folder, revision=stored.revision, count=0, lenient=True)
     plan.starts_history = usage.decides_stages and not folder.startswith(usage.history_prefixes)
     plan.last_change = kv_changes.find_last_change(console, folder) if plan.is_empty else None
+    if usage.replaces_changes and not plan.is_empty:
+        plan.restated = kv_overwrites.restate(console, plan, stored, files)
     kv_overwrites.add_to_plan(console, plan)
     return plan
 

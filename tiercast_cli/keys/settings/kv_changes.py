@@ -6,6 +6,7 @@ If the result depends on the folder's other keys, a guard requires that no other
 
 import collections
 import dataclasses
+import functools
 import itertools
 import json
 from collections.abc import Callable, Collection, Iterator, Sequence
@@ -21,7 +22,7 @@ from tiercast.connection import api_client, key_requests
 from tiercast_cli.console import exits, options, session
 from tiercast_cli.console.output import printing
 from tiercast_cli.keys import kv_writes
-from tiercast_cli.keys.settings import kv_checks, kv_schemas, kv_stages, site_text
+from tiercast_cli.keys.settings import kv_checks, kv_progress, kv_schemas, kv_stages, site_text
 from tiercast_core.document import upward_keys
 from tiercast_core.document.changes import text_rendering
 from tiercast_core.document.key_schemas import checking
@@ -68,6 +69,13 @@ class Stored(NamedTuple):
     overriding_sites: int = 0
 
 
+class Restated(NamedTuple):
+    """What files say against a change that is on trial, where the difference to the folder does not show it."""
+
+    writes: Sequence[KeyChange]
+    schema: kv.SchemaChange | None
+
+
 @dataclasses.dataclass
 class Plan:
     """What a command would write below an absolute prefix."""
@@ -81,8 +89,8 @@ class Plan:
     """The other accounts whose changes would be overwritten."""
     undone: list[str] = dataclasses.field(default_factory=list)
     """Describes the changes of other accounts that would be undone."""
-    kept_revisions: Collection[int] = ()
-    """The revisions that have written the values which the files repeat."""
+    kept: Collection[kv.Item] = ()
+    """The stored keys whose values the files repeat."""
     sections: kv_checks.NewSections | None = None
     effects: Sequence[site_values.Effect] = ()
     """What would change at the sites, which only the coordinator's check can tell."""
@@ -98,6 +106,7 @@ class Plan:
     """Describes the changes of types and of order."""
     hidden: list[KeyChange] = dataclasses.field(default_factory=list)
     """The writes that store types and order."""
+    restated: Restated | None = None
     unusable: list[kv.Unusable] = dataclasses.field(default_factory=list)
     """The faults that would keep a role from taking the keys."""
 
@@ -107,7 +116,9 @@ class Plan:
 
     @property
     def writes(self) -> list[KeyChange]:
-        return [*sorted(self.changes), *self.hidden]
+        own = {one.key for one in self.hidden}
+        restated = (one for one in (self.restated.writes if self.restated else ()) if one.key not in own)
+        return [*sorted(self.changes), *restated, *self.hidden]
 
     @property
     def section_changes(self) -> list[site_values.SectionChange]:
@@ -213,19 +224,21 @@ def check_and_guard(console: session.Session, plan: Plan, usage: kv.Usage, store
 
 def review_and_write(console: session.Session, plan: Plan, make_plan: Callable[[], Plan], review: Review) -> int:
     """Return the command's exit code. Raises `TooLargeError` if the changes do not fit into one transaction, and
-    `ConflictError` if the difference is no longer the one that was shown. `make_plan` plans again after a conflict, or
-    after the change of another command.
+    `ConflictError` if the difference is no longer the one that the user has confirmed. `make_plan` plans again after a
+    conflict, or after the change of another command.
     """
-    while True:
+    make_plan, review.writer.has_contact = functools.partial(review.writer.persist, make_plan), True
+    for _ in range(ATTEMPTS):
         try:
             return _review_once(console, plan, make_plan, review)
         except _OutdatedPlanError as outdated:
             console.message("the difference has changed meanwhile")
             plan = outdated.new_plan
+    raise _conflict_error("the folder again and again")
 
 
 class _OutdatedPlanError(Exception):
-    """The command has waited for another change, which has altered the difference."""
+    """Another change has altered the difference."""
 
     def __init__(self, new_plan: Plan) -> None:
         self.new_plan = new_plan
@@ -252,7 +265,9 @@ def _review_once(console: session.Session, plan: Plan, make_plan: Callable[[], P
     if review.dry_run:
         printing.print_structured(console, review.form, msgspec.json.encode(fields))
         return code
-    plan, found = _submit(console, plan, make_plan, writer, save_stages=review.save_stages)
+    plan, found = _submit(
+        console, plan, make_plan, writer, is_confirmed=not (review.yes or writer.urgent), save_stages=review.save_stages
+    )
     result = _follow(console, plan, found, writer, say)
     fields.pop("staged", None)
     return writer.finish(plan.prefix, result._replace(fields=fields | result.fields), review.form) or code
@@ -277,7 +292,7 @@ def _preview(
         return None
     kv_stages.print_stages(console, found.change, say)
     if found.expected_s:
-        console.message(f"the change would take about {kv_stages.format_estimate(found.expected_s)}")
+        console.message(f"the change would take about {kv_progress.format_estimate(found.expected_s)}")
     return found.change
 
 
@@ -308,10 +323,17 @@ def _settle(
     """
     writer, last, result = review.writer, plan.last_change, kv_writes.Result(fields)
     is_running = last is not None and last.state == staged_changes.RUNNING
-    if last is not None and is_running and not (last.is_written and _has_seen(plan, last)):
+    if last is not None and is_running and last.is_written and not review.dry_run:
+        if writer.urgent and (review.yes or console.confirmed("end the staged change, and write the values at once?")):
+            kv_stages.withdraw(console, last, keeps_folder=False)
+            raise _OutdatedPlanError(make_plan())
+        if not _has_seen(plan, last):
+            raise _OutdatedPlanError(make_plan())
+    if last is not None and is_running and not last.is_written:
         console.message(f"note: this command ends the staged change by {last.author}, which has other values")
-        if not review.dry_run and (review.yes or console.confirmed("end the staged change?")):
-            kv_stages.withdraw(console, last)
+        is_wanted = not review.dry_run and (review.yes or console.confirmed("end the staged change?"))
+        if is_wanted and not kv_stages.withdraw(console, last):
+            raise _OutdatedPlanError(make_plan())
         is_running, last = False, None
     if review.dry_run:
         printing.print_structured(console, review.form, msgspec.json.encode(fields))
@@ -372,7 +394,7 @@ def _check_size(changes: Sequence[KeyChange]) -> None:
 
 
 def _to_request(plan: Plan) -> dict[str, Any]:
-    return {
+    request = {
         "folder": plan.guard,
         "writes": [{"key": one.key, "value": one.new, "revision": one.revision} for one in plan.writes],
         "encoding": "base64",
@@ -380,28 +402,42 @@ def _to_request(plan: Plan) -> dict[str, Any]:
         "sections": None if plan.is_empty else plan.sections_change,
         "keeps_history": plan.starts_history,
     }
+    if plan.restated is None:
+        return request
+    return request | {
+        "schema": plan.restated.schema,
+        "sections": plan.sections and plan.sections.change,
+        "restates": True,
+    }
 
 
 def write_latest(
-    console: session.Session, make_plan: Callable[[], Plan], writer: kv_writes.Writer, show: Callable[[Plan], None]
+    console: session.Session,
+    make_plan: Callable[[], Plan],
+    writer: kv_writes.Writer,
+    show: Callable[[Plan], None],
+    is_own_value: Callable[[site_values.ValueChange], bool] = lambda _value: False,
 ) -> tuple[Plan, kv_writes.Result]:
     """Write a change that nobody reviews, on top of whatever other clients write. `show` gets the plan that the
-    coordinator has accepted, before the change is followed.
+    coordinator has accepted, before the change is followed. If the folder needs no change, a running one ends that has
+    only values for which `is_own_value` is true.
     """
+    make_plan = functools.partial(writer.persist, make_plan)
     while True:
         if not (plan := make_plan()).is_empty:
             try:
-                plan, found = _submit(console, plan, make_plan, writer, is_reviewed=False)
+                plan, found = _submit(console, plan, make_plan, writer)
             except _OutdatedPlanError:
                 continue
             show(plan)
             return plan, _follow(console, plan, found, writer)
         if (last := find_last_change(console, plan.prefix)) is None or last.state != staged_changes.RUNNING:
             break
-        if writer.urgent:
-            kv_stages.withdraw(console, last)
-            break
-        writer.await_end(last)
+        is_corrected = not last.is_written and bool(last.values) and all(map(is_own_value, last.values))
+        if writer.urgent or is_corrected:
+            kv_stages.withdraw(console, last, keeps_folder=not last.is_written)
+        else:
+            writer.await_end(last)
     assert plan.guard is not None, "an owned folder always has one"
     show(plan)
     return plan, kv_writes.Result(msgspec.to_builtins(kv.Done(revision=plan.guard.revision)))
@@ -413,12 +449,14 @@ def _submit(
     make_plan: Callable[[], Plan],
     writer: kv_writes.Writer,
     *,
-    is_reviewed: bool = True,
+    is_confirmed: bool = False,
     save_stages: bool = False,
 ) -> tuple[Plan, staged_changes.Found]:
-    """Send a plan. If another client is quicker, plan again, and continue unless a reviewed difference has changed."""
-    plan, changed, conflicts = shown, "", 0
-    while not changed and conflicts < ATTEMPTS:
+    """Send a plan. If another client is quicker, plan again. If the difference is then another one, raise
+    `ConflictError` if the user has confirmed the first, and otherwise `_OutdatedPlanError`.
+    """
+    plan, conflicts = shown, 0
+    while conflicts < ATTEMPTS:
         if plan.guard is not None and conflicts >= STRICT_ATTEMPTS:
             plan = dataclasses.replace(plan, guard=msgspec.structs.replace(plan.guard, lenient=True))
         found = writer.submit(_to_request(plan) | {"save_stages": save_stages})
@@ -438,13 +476,16 @@ def _submit(
             plan = make_plan()
         except kv_checks.SchemaError as error:
             raise errors.ConflictError(error.message, hint="another client has just changed the folder") from None
-        if plan.is_empty and not is_reviewed:
+        if (changed := _describe_difference(shown, plan)) and is_confirmed:
+            raise _conflict_error(changed)
+        if changed or plan.undone != shown.undone or plan.is_empty != shown.is_empty:
             raise _OutdatedPlanError(plan)
-        changed = _describe_difference(shown, plan) if is_reviewed else ""
-    raise errors.ConflictError(
-        f"nothing was written, because another client has changed {changed or 'the folder again and again'}",
-        hint="run the command again to see the new difference",
-    )
+    raise _conflict_error("the folder again and again")
+
+
+def _conflict_error(changed: str) -> errors.ConflictError:
+    message = f"nothing was written, because another client has changed {changed}"
+    return errors.ConflictError(message, hint="run the command again to see the new difference")
 
 
 def _describe_difference(shown: Plan, plan: Plan) -> str:

@@ -5,24 +5,65 @@ was written together with it. Only the history of the keys can tell, so a folder
 """
 
 import functools
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from typing import NamedTuple
 
-from tiercast.api import base, kv, staged_changes
+from tiercast.api import base, kv, site_values, staged_changes
 from tiercast.common import limits, wording
 from tiercast.connection import api_client, key_requests
 from tiercast_cli.console import session
 from tiercast_cli.keys.settings import kv_changes
 
 
+class Files(NamedTuple):
+    """What the files and the options of an apply say about a folder, apart from its sections."""
+
+    values: Mapping[bytes, bytes]
+    schema: kv.SchemaChange | None
+    prune: bool
+    overwrite: bool
+
+
+def restate(
+    console: session.Session, plan: kv_changes.Plan, stored: kv_changes.Stored, files: Files
+) -> kv_changes.Restated | None:
+    """Compare the files with a change in an early stage, which the folder does not show. Return None if they agree
+    with that change, or if they would undo a part of it that is another account's work.
+    """
+    last = kv_changes.find_last_change(console, plan.prefix)
+    if last is None or last.state != staged_changes.RUNNING or last.is_written:
+        return None
+    sections = {one.selector: one.values for one in plan.sections.change.sections} if plan.sections else None
+
+    def find_wanted(one: site_values.ValueChange) -> str | None:
+        if one.section:
+            return one.new if sections is None else sections.get(one.section, {}).get(one.key.removeprefix(plan.prefix))
+        if (data := files.values.get(one.key.encode())) is not None:
+            return data.decode(errors="backslashreplace")
+        return None if files.prune else one.new
+
+    opposed = [one for one in last.values if one.key.startswith(plan.prefix) and find_wanted(one) != one.new]
+    undone = [one for one in opposed if find_wanted(one) == one.old]
+    if not opposed or (undone and not files.overwrite and last.author != _read_account(console.client())):
+        return None
+    names = (one.key.encode() for one in undone if not one.section)
+    writes = [kv_changes.KeyChange(key, stored.items.get(key), files.values.get(key)) for key in names]
+    return kv_changes.Restated(writes, files.schema)
+
+
+def _read_account(client: api_client.Client) -> str:
+    return client.call(api_client.Ask(path=f"{api_client.ADMIN}/whoami")).as_(base.Who).name
+
+
 def add_to_plan(console: session.Session, plan: kv_changes.Plan) -> None:
     """Fill in the plan's `authors` and `undone`."""
     client = console.client()
-    own = functools.cache(lambda: client.call(api_client.Ask(path=f"{api_client.ADMIN}/whoami")).as_(base.Who).name)
+    own = functools.cache(lambda: _read_account(client))
     undone = [(one.author, f"{one.name} in {one.section}") for effect in plan.effects for one in effect.undone or ()]
     for change, last in _last_writes(client, plan.prefix, plan.changes):
         if last.account not in {"", own()}:
             plan.authors[change.key] = last.account
-            if _is_undone(client, plan, change):
+            if _is_undone(client, plan, change, last.account):
                 undone.append((last.account, kv_changes.format_key(change.key)))
     for author in sorted({author for author, _ in undone if not author.startswith("(")}):  # not `(automatic revert)`
         names = wording.listing(name for one, name in undone if one == author)
@@ -49,9 +90,11 @@ def _last_writes(
             yield change, entry
 
 
-def _is_undone(client: api_client.Client, plan: kv_changes.Plan, change: kv_changes.KeyChange) -> bool:
+def _is_undone(client: api_client.Client, plan: kv_changes.Plan, change: kv_changes.KeyChange, author: str) -> bool:
     if change.new is None:
-        return change.revision not in plan.kept_revisions
+        # A change that has replaced another one writes the keys of several accounts at one revision.
+        together = (key_requests.key_bytes(one) for one in plan.kept if one.mod_revision == change.revision)
+        return not any(entry.account == author for key in together for entry in _history_of(client, key, 1))
     entries = _history_of(client, change.key, limits.KV_HISTORY_ENTRIES)
     return change.new != change.old_value and any(one.type == "put" and one.data == change.new for one in entries)
 

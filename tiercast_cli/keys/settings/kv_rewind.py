@@ -40,7 +40,7 @@ def rewind(
 ) -> int:
     """Return the command's exit code. Raises `RefusedError` unless the earlier state of every key is known."""
     make_plan = functools.partial(_plan, console, key, target, prefix=prefix)
-    return kv_changes.review_and_write(console, make_plan(), make_plan, review)
+    return kv_changes.review_and_write(console, review.writer.persist(make_plan), make_plan, review)
 
 
 def _plan(console: session.Session, key: str, target: dict[str, int], *, prefix: bool) -> kv_changes.Plan:

@@ -29,6 +29,9 @@ class _Edit(NamedTuple):
     def selector(self) -> str:
         return f"site:{self.site}"
 
+    def is_about(self, change: site_values.ValueChange) -> bool:
+        return (change.section, change.key) == (self.selector, self.key)
+
     def overlaps(self, key: str) -> bool:
         return f"{self.key}/".startswith(f"{key}/") or key.startswith(f"{self.key}/")
 
@@ -63,7 +66,7 @@ def _write_patiently(
     attempt, show = 0, functools.partial(_show, console, edit)
     while True:
         try:
-            return kv_changes.write_latest(console, lambda: _plan(console, edit), writer, show)
+            return kv_changes.write_latest(console, lambda: _plan(console, edit), writer, show, edit.is_about)
         except errors.TiercastError as error:
             attempt += 1
             if api_client.code_of(error) != errors.BusyError.code or attempt == kv_changes.ATTEMPTS:

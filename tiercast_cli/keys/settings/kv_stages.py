@@ -1,6 +1,7 @@
 """Follows a staged change of settings, which the coordinator drives, and defines `tiercast kv abort`."""
 
 import collections
+import shlex
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
@@ -14,10 +15,12 @@ from tiercast.connection import api_client, key_requests, polling
 from tiercast_cli.console import exits, options, session
 from tiercast_cli.console.output import printing
 from tiercast_cli.keys import kv_requests
+from tiercast_cli.keys.settings import kv_progress
 
 POLL_S: Final = 0.5
 OUTAGE_S: Final = 600.0  # for which the command waits for a coordinator
 RETURN_S: Final = 10.0  # for which a command waits until the programs have the earlier values
+IN_A_ROW_S: Final = 10.0  # between the end of one change and the start of the next, as in a script
 _UNCONFIRMED: Final = {
     readers.WAITING: "no answer yet",
     readers.REJECTED: "the earlier values are rejected",
@@ -61,29 +64,47 @@ def find_last(console: session.Session, prefix: str, **query: bool) -> staged_ch
     return staged_changes.Found()
 
 
-def withdraw(console: session.Session, change: staged_changes.Change) -> None:
-    """Tell the coordinator that the folder's own keys are wanted, and not the change."""
-    request = {"prefix": change.prefix, "id": change.id, "keeps_folder": True}
-    after = kv_requests.post(console, "abort", request).as_(staged_changes.Found).change
-    if change.state == staged_changes.RUNNING and after is not None and after.id == change.id:
-        is_written = after.is_written and after.state in {staged_changes.RUNNING, *_COMPLETED}
-        if is_written:
-            message = "the staged change has just been written to the folder"
-            raise errors.ConflictError(message, hint="run the command again to see the new difference")
-        console.message("\n".join((f"ended the staged change by {change.author}", *_describe_return(after))))
+def withdraw(console: session.Session, change: staged_changes.Change, *, keeps_folder: bool = True) -> bool:
+    """Tell the coordinator that the folder's own keys are wanted, and not the change. Return False if the change has
+    reached the folder in the meantime. Without `keeps_folder`, it goes back even then.
+    """
+    request = {"prefix": change.prefix, "id": change.id, "keeps_folder": keeps_folder}
+    after = kv_requests.post(console, "abort", request, errors.TEMPORARY).as_(staged_changes.Found).change
+    if change.state != staged_changes.RUNNING:
+        return True
+    if after is None or after.id != change.id or after.state in {staged_changes.RUNNING, *_COMPLETED}:
+        return False
+    console.message("\n".join((f"ended the staged change by {change.author}", *_describe_return(after))))
+    return True
+
+
+def is_second_in_a_row(change: staged_changes.Change) -> bool:
+    """Return whether a change closely follows one of the same account, which has not followed another in that way."""
+
+    def follows(started: float, other: staged_changes.Outcome) -> bool:
+        return (other.author, other.state) == (
+            change.author,
+            staged_changes.PASSED,
+        ) and started - other.ended < IN_A_ROW_S
+
+    starts = (change.started, *(one.started for one in change.earlier))
+    return list(map(follows, starts, change.earlier[:2], strict=False)) in ([True], [True, False])
 
 
 # --- texts ------------------------------------------------------------------------------------------------------------
 
 
-def format_estimate(seconds: float) -> str:
-    return durations.format_option(max(1, round(seconds, -1 if seconds > 60 else 0)))
-
-
 def announce(change: staged_changes.Change, expected_s: float) -> str:
-    time = f", which takes about {format_estimate(expected_s)}" if expected_s else ""
+    time = f", which takes about {kv_progress.format_estimate(expected_s)}" if expected_s else ""
     stages = f" in {len(change.stages)} stages" if len(change.stages) > 1 else ""
     return f"trying the change on the programs that read {_name(change.prefix)}{stages}{time} (--urgent writes at once)"
+
+
+def advise_on_several_keys(change: staged_changes.Change) -> str:
+    return (
+        "hint: each command has a trial of its own; to try several keys together, put them into a file and run "
+        f"`tiercast kv apply FILE {shlex.quote(_name(change.prefix))}`"
+    )
 
 
 def describe_continuation(change: staged_changes.Change) -> str:
@@ -92,7 +113,9 @@ def describe_continuation(change: staged_changes.Change) -> str:
 
 
 def print_stages(console: session.Session, change: staged_changes.Change, say: Callable[[str], None]) -> None:
-    say("\n".join(_describe_stages(change)))
+    """A change that has only the clients of the coordinator has nothing to list."""
+    if any(one.sites for one in change.stages):
+        say("\n".join(_describe_stages(change)))
     for warning in change.warnings:
         console.message(f"warning: {warning}")
 
@@ -103,7 +126,7 @@ def _describe_stages(change: staged_changes.Change) -> Iterator[str]:
     for number, one in enumerate(change.stages, 1):
         chosen = [site for site in one.sites if site not in one.added]
         receivers = [_list_sites(chosen)] if chosen else []
-        receivers += ["the clients of the coordinator"] if number == len(change.stages) else []
+        receivers += ["all other programs"] if number == len(change.stages) else []
         yield f"stage {number} of {len(change.stages)} ({one.selector}, {time}): {' and '.join(receivers) or 'no site'}"
         if one.added:
             yield f"added to stage {number}, to try values that would otherwise be untried: {_list_sites(one.added)}"
@@ -162,24 +185,29 @@ def describe_history(change: staged_changes.Change) -> Iterator[str]:
 
 def await_end(console: session.Session, other: staged_changes.Change, expected_s: float, limit_s: float) -> None:
     """Wait for a change that another command has started. Raises `TimedOutError` if that takes too long."""
-    time = f" (about {format_estimate(expected_s)})" if expected_s else ""
+    time = f" (about {kv_progress.format_estimate(expected_s)})" if expected_s else ""
     name, deadline = f"the change of {_name(other.prefix)} by {other.author}", console.clock.monotonic() + limit_s
-    console.message(f"waiting until {name} has ended{time}; --urgent ends it and writes at once")
+    console.message(f"waiting until {name} has ended{time}; --urgent takes it back and writes at once")
+    progress = kv_progress.Progress(console, expected_s, is_logged=False)
     for state in _read_states(console, other, deadline):
-        other = state
-        console.transient("".join(describe(other)))
+        if (other := state).state == staged_changes.RUNNING:
+            progress.show(other)
     if other.state == staged_changes.RUNNING:
         raise errors.TimedOutError(f"nothing was written, because {name} is still running")
     console.message(f"{name} {_ENDINGS.get(other.state, other.state)}")
 
 
 def follow(
-    console: session.Session, change: staged_changes.Change, say: Callable[[str], None], limit_s: float
+    console: session.Session,
+    change: staged_changes.Change,
+    say: Callable[[str], None],
+    expected_s: float,
+    limit_s: float,
 ) -> staged_changes.Change:
     """Print the progress of a change until it has ended, and return its last state. Raises `TimedOutError` if that
     takes too long.
     """
-    printed, waits_for, warnings = 0, "", set(change.warnings)
+    printed, warnings, progress = 0, set(change.warnings), kv_progress.Progress(console, expected_s)
     try:
         for state in _read_states(console, change, console.clock.monotonic() + limit_s):
             change = state
@@ -190,15 +218,14 @@ def follow(
                 if one.result:
                     say(f"stage {number} of {len(change.stages)}: {one.result}")
                     printed = number
-            if change.state == staged_changes.RUNNING and change.waits_for not in {"", waits_for}:
-                waits_for = change.waits_for
-                console.progress(f"stage {change.stage} of {len(change.stages)}: waiting for {waits_for}")
+            if change.state == staged_changes.RUNNING:
+                progress.show(change)
     except KeyboardInterrupt, errors.TiercastError:
         console.message(describe_continuation(change))
         raise
     if change.state == staged_changes.RUNNING:
         raise errors.TimedOutError(
-            f"timed out waiting for {waits_for or 'the programs'}", hint=describe_continuation(change)
+            f"timed out waiting for {change.waits_for or 'the programs'}", hint=describe_continuation(change)
         )
     _print_end(console, change, say)
     return change
@@ -232,8 +259,9 @@ def _read_states(
     """
     yield known
     now, index = console.clock.monotonic, ""
+    poll_s = kv_progress.REDRAW_S if console.has_live_line else key_requests.POLL_S
     while known.state == staged_changes.RUNNING and now() < deadline:
-        found = _read_through_outages(console, known.prefix, index, min(key_requests.POLL_S, deadline - now()))
+        found = _read_through_outages(console, known.prefix, index, min(poll_s, deadline - now()))
         last, index = found.change, found.index
         if last is not None and last.id == known.id:
             known = last

@@ -187,16 +187,16 @@ async def test_a_read_waits_until_the_change_advances(world):
         assert (await read(world, index=known.index, wait_s=20.0)).index != known.index
 
 
-@pytest.mark.parametrize(("stages", "banner"), [(("1",), "Welcome"), ((), "Hello")])
-async def test_an_urgent_change_ends_a_running_one_and_is_audited(world, stages, banner):
+@pytest.mark.parametrize("stages", [("1",), ()])
+async def test_an_urgent_change_takes_a_running_one_back_and_is_audited(world, stages):
     await start_and_pause(world, stages=stages)
     found = await submit(world, {"till/printer/port": WRONG}, urgent=True)
     assert (found.outcome, "has ended the staged change by admin" in found.warnings[0]) == ("direct", True)
     assert (world.change.state, await world.values("till/")) == (
         "superseded",
-        {"banner": banner, "printer/port": WRONG},
+        {"banner": "Welcome", "printer/port": WRONG},
     )
-    assert await world.everywhere("banner") == [banner] * 5
+    assert await world.everywhere("banner") == ["Welcome"] * 5
     audit = b"".join(one.value for one in (await world.store.scan(keys.AUDIT)).items)
     assert b"urgent change of till/printer/port" in audit
 

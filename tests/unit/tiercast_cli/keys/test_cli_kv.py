@@ -175,7 +175,8 @@ def test_leases_are_granted_kept_listed_and_ended(cli: terminal.Terminal) -> Non
 def test_a_rejection_is_reported_with_its_exit_code(cli: terminal.Terminal, problem: Any, code: int) -> None:
     cli.system.answers[Verb.KV_STAGE] = problem
     done = cli.run("kv", "put", "k", "v")
-    assert (done.exit, done.stderr.startswith(f"error: {problem.detail}")) == (code, True)
+    retry = f"{problem.detail}; retrying\n" * (problem.code in {"busy", "unknown_outcome"})
+    assert (done.exit, done.stderr.startswith(f"{retry}error: {problem.detail}")) == (code, True)
 
 
 def test_an_explicit_timeout_begins_when_a_staged_change_should_have_ended(cli: terminal.Terminal) -> None:
@@ -188,3 +189,37 @@ def test_an_explicit_timeout_begins_when_a_staged_change_should_have_ended(cli: 
     cli.system.answers[Verb.KV_STAGED] = found
     done = cli.run("kv", "put", "app/a", "1", "--timeout", "5s")
     assert (done.exit, "takes about 30s" in done.stderr, "the change continues" in done.stderr) == (6, True, True)
+
+
+def follow_change(cli: terminal.Terminal, monkeypatch: pytest.MonkeyPatch, *, is_live: bool) -> list[str]:
+    """Follow a change of 30 s that takes 45 s, and return the lines of its progress."""
+    stages = (staged_changes.Stage(selector="rest"),)
+    change = staged_changes.Change(prefix="/kv/shop/", id="1", stages=stages, waits_for="the end", trying="shop (web1)")
+    ended = msgspec.structs.replace(change, state=staged_changes.PASSED, revision=5)
+    states, call = [change, change, change, ended], cli.system.call
+
+    def answer(ask: Any) -> Any:
+        if ask.method == "GET" and "/staged" in ask.path:
+            cli.clock.sleep(14.5)  # the response takes another half second
+            cli.system.answers[Verb.KV_STAGED] = staged_changes.Found(change=states.pop(0), index="1")
+        return call(ask)
+
+    monkeypatch.setattr(cli.system, "call", answer)
+    cli.system.answers[Verb.KV_STAGE] = staged_changes.Found(outcome="staged", change=change, expected_s=30.0)
+    done = cli.run("kv", "put", "shop/price", "13", typed="\n" * is_live)
+    assert done.exit == 0
+    return [line.strip() for line in (done.out + done.stderr).splitlines() if line.startswith("stage")]
+
+
+def test_a_log_gets_one_line_for_each_step_of_a_change(cli: terminal.Terminal, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert follow_change(cli, monkeypatch, is_live=False) == [
+        "stage 1 of 1: trying on shop (web1); waiting for the end"
+    ]
+
+
+def test_a_terminal_shows_who_tries_a_change_and_the_time_left(
+    cli: terminal.Terminal, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    times = "about 30s left", "about 15s left", "30s so far", "45s so far"
+    expected = [f"stage 1 of 1, {one}: trying on shop (web1); waiting for the end" for one in times]
+    assert follow_change(cli, monkeypatch, is_live=True) == expected

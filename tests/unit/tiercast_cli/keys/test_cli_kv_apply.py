@@ -2,6 +2,7 @@
 
 import json
 
+import anyio
 import msgspec
 import pytest
 from hypothesis import given, settings
@@ -114,12 +115,22 @@ async def test_without_prune_other_keys_stay_and_an_empty_file_prunes_nothing(wo
 
 
 @pytest.mark.parametrize("key", ["flags/changed", "flags/new", "flags/old"])
-async def test_nothing_is_written_if_a_key_has_changed_since_it_was_shown(world, key):
+async def test_a_key_that_changes_after_the_confirmation_stops_the_apply_unless_it_has_yes(world, key, tmp_path):
+    await anyio.Path(file := tmp_path / "flags.yaml").write_text("changed: 2\nnew: 2")
+    words, values = ("kv", "apply", str(file), "flags/", "--prune"), ["3", "4"]
+
+    async def write_once(value):
+        if value in values:
+            values.remove(value)
+            await world.put(key, value)
+
     async with world.leader():
         await world.put("flags/changed", "1")
         await world.put("flags/old", "1")
-        done = await apply(world, "changed: 2\nnew: 2", "--prune", "--yes", before_write=lambda: world.put(key, "3"))
+        done = await world.tiercast(*words, typed="y\n", before_write=lambda: write_once("3"))
         assert (done.exit, key in done.stderr, "2" in (await world.values()).values()) == (4, True, False)
+        done = await world.tiercast(*words, "--yes", before_write=lambda: write_once("4"))
+        assert (done.exit, f"{key}: 4" in done.out, await world.values()) == (0, True, {"changed": "2", "new": "2"})
 
 
 @pytest.mark.parametrize("words", [("--yes",), ("--dry-run",)])

@@ -94,7 +94,7 @@ async def test_later_files_override_earlier_ones_under_a_schema_in_yaml(world, e
 
 async def test_two_applies_with_prune_leave_one_of_their_files(world):
     done = await world.kv_apply("a: 1", "--prune", "--yes", before_write=world.once("b: 1", "--prune"))
-    assert (done.exit, await world.values("shop/")) == (4, {"b": "1"})
+    assert (done.exit, await world.values("shop/")) == (0, {"a": "1"})
 
 
 @pytest.mark.parametrize(("other", "code"), [("port: 465", 4), ("name: a", 0)])

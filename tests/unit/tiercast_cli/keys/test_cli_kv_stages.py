@@ -69,7 +69,7 @@ async def test_a_good_change_passes_its_stages_and_reaches_the_folder_last(world
     assert (done.exit, done.out.splitlines()[2:-1]) == (0, [
         "stage 1 of 3 (site:b1, 0s): 1 site (b1)",
         "stage 2 of 3 (3, 0s): 2 sites (b3, b4)",
-        "stage 3 of 3 (rest, 0s): 2 sites (b5, central) and the clients of the coordinator",
+        "stage 3 of 3 (rest, 0s): 2 sites (b5, central) and all other programs",
         "left for the last stage (without a reporting program): central",
         "stage 1 of 3: 1 program at 1 site has accepted, and was healthy for 0s",
         "stage 2 of 3: 2 programs at 2 sites have accepted, and were healthy for 0s",
@@ -558,7 +558,7 @@ async def test_without_an_option_a_wrong_value_stops_at_one_site_and_a_revert_th
 async def test_a_staged_put_and_deletion_keep_their_output(world):
     done = await world.tiercast("kv", "put", "till/banner", "Hello")
     assert (done.exit, done.out) == (0, f"revision {world.change.revision}\n")
-    assert (done.stderr.startswith("trying the change"), "`kv apply`" in done.stderr) == (True, True)
+    assert done.stderr.startswith("trying the change")
     done = await world.tiercast("kv", "del", "till/banner")
     assert (done.exit, done.out, await world.everywhere("banner")) == (0, "1\n", [None] * 5)
 
@@ -567,7 +567,7 @@ async def test_a_second_command_waits_for_the_first_and_plans_again(world):
     pause_at(world, "b1", banner="Hello")
     assert (await world.tiercast("kv", "put", "till/banner", "Hello", "--no-wait", *STAGES)).exit == 0
     await world.reach(1)
-    states = []
+    states, world.user = [], await world.account("bob", "kv:/kv/till/:rw")
     await_end = kv_stages.await_end
 
     def resume(*arguments):
@@ -578,10 +578,9 @@ async def test_a_second_command_waits_for_the_first_and_plans_again(world):
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(kv_stages, "await_end", resume)
         done = await world.kv_apply(BASE.replace("2", "3"), SECTIONS)
-    assert (done.exit, states, "waiting until the change of till/ by admin" in done.stderr) == (0, ["running"], True), (
-        done
-    )
-    assert "till/banner: Hello -> Welcome" in done.out
+    assert (states, "waiting until the change of till/ by admin" in done.stderr) == (["running"], True), done
+    assert (done.exit, "the change by admin would be undone" in done.stderr) == (4, True)
+    assert (await world.kv_apply(HELLO.replace("2", "3"), SECTIONS)).exit == 0
     assert [one.state for one in (world.change, *world.change.earlier)] == ["passed", "passed"]
 
 
