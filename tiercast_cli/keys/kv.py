@@ -32,7 +32,7 @@ from tiercast_cli.keys.settings import kv_schemas, kv_site_writes, site_text
 
 _PREFIX = click.option("--prefix", is_flag=True, help="Treat KEY as a prefix, and act on all keys that start with it.")
 _STRUCTURED = ("json", "yaml")
-_REMAINING_COPIES = """\
+REMAINING_COPIES = """\
 copies of the purged values may remain:
   - in backups and snapshots, and in files that `kv export` or `kv render` has written
   - in the store's recent revisions, which `kv get --rev` reads until the store compacts them
@@ -54,6 +54,7 @@ _OTHER_COMMANDS = {
     "abort": f"{__package__}.settings.kv_stages:abort",
     "configure": f"{__package__}.settings.kv_configure:configure",
     "drop-history": f"{__package__}.kv_history:drop_history",
+    "purge-history": f"{__package__}.kv_history_purge:purge_history",
     "send": f"{__package__}.kv_outbox:send",
     "take": f"{__package__}.kv_outbox:take",
 }
@@ -362,7 +363,7 @@ def _purge(console: session.Session, key: str, wait: kv_requests.Wait | None, fo
         console.say(printing.format_structured(form, answer.body) or summary)
         console.message("nothing was purged, because there is no such key or history; check the name")
         return exits.Exit.UNEXPECTED
-    console.message(_REMAINING_COPIES)
+    console.message(REMAINING_COPIES)
     fields = msgspec.json.decode(answer.body)
     return kv_published.finish_write(console, key, wait if purged.deleted else None, form, fields, text=summary)
 

@@ -16,7 +16,7 @@ from coordinator.state import keys
 from coordinator.store import commands
 from tiercast import errors
 from tiercast.api import kv, staged_changes
-from tiercast.common import key_names, key_types, limits
+from tiercast.common import key_names, key_secrets, key_types, limits
 from tiercast_core.document import rollout_settings, upward_keys
 
 
@@ -62,6 +62,11 @@ class Submitted:
         name, *names = (
             one.removeprefix(keys.KV).decode(errors="replace") for one in (key, *(item.key for item in markers))
         )
+        if name in key_secrets.list_secrets(names):
+            raise errors.RefusedError(
+                f"nothing was written, because {upward_keys.format_key(key)} is a secret of its folder",
+                hint=f"run `tiercast secret put {key_secrets.to_secret_name(name)}`",
+            )
         return key_types.Types(names).describe_misfits({name: data.decode(errors="replace")})
 
     def lies_within(self, folder: bytes) -> bool:

@@ -13,7 +13,7 @@ import re
 import sys
 import time
 
-from tests.drill.keys import balancers, checks, faults, rewinds, schemas, settings_readers, site_values
+from tests.drill.keys import balancers, checks, faults, passwords, rewinds, schemas, settings_readers, site_values
 from tests.drill.keys import system as systems
 from tests.support import conditions, outage_system, steady_client
 from tiercast.api import kv
@@ -66,6 +66,7 @@ class Drill:
             self._check_levels(*before)
             self._revert_and_read_histories()
             self.violations += schemas.configure(self.system)
+            self.violations += passwords.apply_files(self.system)
             self._check_journals()
         except conditions.NotReachedError as error:
             self.violations.append(str(error))

@@ -3,7 +3,6 @@
 import contextlib
 import functools
 import pathlib
-import shlex
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
@@ -23,6 +22,7 @@ from tiercast_cli.keys.settings import (
     kv_file,
     kv_mistakes,
     kv_overwrites,
+    kv_passwords,
     kv_schema_file,
     kv_schemas,
     kv_sites_file,
@@ -30,6 +30,7 @@ from tiercast_cli.keys.settings import (
     sections_size,
     settings_formats,
 )
+from tiercast_cli.secrets import password_choice
 from tiercast_core.document.key_schemas import preparation
 
 _USE_TAGS: Final = (
@@ -45,7 +46,7 @@ class _Input(NamedTuple):
     change: kv.SchemaChange | None
     prefix: str
     """As the user has typed it."""
-    has_env_file: bool
+    passwords: kv_passwords.Passwords
 
 
 @click.command(
@@ -70,6 +71,17 @@ class _Input(NamedTuple):
     type=click.Choice(["env", "properties", "toml", "yaml"]),
     help="Read a FILE that is `-` or a pipe in this format. YAML, JSON and most .env files are recognized without it.",
 )
+@click.option(
+    "--secrets",
+    is_flag=True,
+    help="Store the entries that look like passwords, and those that refer to them, as the folder's secrets.",
+)
+@click.option(
+    "--plain",
+    metavar="NAME",
+    multiple=True,
+    help="Store this entry as a key, although it looks like a password. The option can be repeated.",
+)
 @click.option("--schema", metavar="FILE", help="Give the folder this JSON Schema, which makes it an owned folder.")
 @click.option("--no-schema", is_flag=True, help="Remove the folder's own schema.")
 @click.option(
@@ -91,6 +103,7 @@ class _Input(NamedTuple):
     "given. This needs the right to change the folder's schema.",
 )
 @kv_changes.review_options
+@kv_passwords.hiding_lines()
 def apply(source: Sequence[str], prefix: str, *, prune: bool, no_schema: bool, **given: Any) -> int:  # noqa: ANN401 `schema`, `sites` and the fields of `Review`
     """Make the keys in the folder PREFIX match YAML, JSON, TOML, .env or .properties files.
 
@@ -98,6 +111,9 @@ def apply(source: Sequence[str], prefix: str, *, prune: bool, no_schema: bool, *
     sections and the schema in one transaction. If the difference changes after you have confirmed it, nothing is
     written and the exit code is 4. With --yes, the command plans again. To get a first FILE, run
     `tiercast kv export PREFIX -o yaml`.
+
+    If a new or changed entry looks like a password, the command asks how to store it, or needs --secrets or --plain.
+    The folder remembers the answer.
 
     If programs read the changed values, one site or replica tries them first, and the change goes back if a program
     fails. The command returns when the reachable servers and programs have the settings. The exit code is 5 if a
@@ -123,8 +139,9 @@ def apply(source: Sequence[str], prefix: str, *, prune: bool, no_schema: bool, *
             f"{sites.blank[0]} is empty, so --sites could remove the sections that it should contain",
             hint="leave out the file, or write {} into it",
         )
-    has_env_file = settings_formats.ENV in (settings_formats.format_of_name(name) for name, _ in files)
-    content = _Input(layers, sites, change, prefix, has_env_file)
+    answer = password_choice.Answer(given.pop("secrets", False), set(given.pop("plain", ())))
+    review = kv_changes.Review(**given)
+    content = _Input(layers, sites, change, prefix, kv_passwords.Passwords(console, folder, answer, review))
     make_plan = functools.partial(_plan, console, folder, content, prune=prune, overwrite=given["overwrite"])
     try:
         plan = given["writer"].persist(make_plan)
@@ -134,7 +151,7 @@ def apply(source: Sequence[str], prefix: str, *, prune: bool, no_schema: bool, *
         raise kv_checks.SchemaError(error.message, hint=f"{error.hint}; {_USE_TAGS}") from None
     if text and plan.schemas.change:
         plan.notes += [f"note: {note}" for note in preparation.prepare(msgspec.json.decode(text)).notes]
-    return kv_changes.review_and_write(console, plan, make_plan, kv_changes.Review(**given))
+    return content.passwords.write(functools.partial(kv_changes.review_and_write, console, plan, make_plan, review))
 
 
 def _check_arguments(
@@ -186,17 +203,17 @@ def _plan(console: session.Session, folder: str, given: _Input, *, prune: bool, 
         )
     plan.notes += [f"warning: {one}" for one in (wanted.warnings if wanted.texts else ["the file contains no keys"])]
     plan.notes += [f"note: {wording.escape_line_breaks(one)}" for one in given.layers.notes]
-    if given.has_env_file and not wanted.texts.keys() <= texts.keys():
-        plan.notes.append(_advise_on_env_file(folder))
-    sections = None if given.sites is None else _add_sections(console, plan, given.sites, wanted.texts, usage)
-    nested = (name for name, codes in wanted.codes.items() if not codes.startswith(key_types.STRING))
+    codes, wanted = wanted.codes, given.passwords.separate(plan, stored, given.layers.root, wanted)
+    sections = _plan_sections(console, plan, given, wanted.texts, usage)
+    nested = (name for name, own in wanted.codes.items() if not own.startswith(key_types.STRING))
     same = {name: texts[name] for name in nested if kv_file.is_same_json(texts.get(name, ""), wanted.texts[name])}
     desired = {(folder + name).encode(): text.encode() for name, text in (wanted.texts | same).items()}
     _check_names(folder, desired, usage)
     changes = (kv_changes.KeyChange(key, stored.items.get(key), new) for key, new in desired.items())
     plan.changes += [one for one in changes if one.is_needed]
     plan.kept = [item for key, item in stored.items.items() if desired.get(key) == item.data]
-    others = {key: item for key, item in stored.items.items() if key not in desired}
+    listed = {*desired, *(one.key for one in plan.changes)}
+    others = {key: item for key, item in stored.items.items() if key not in listed}
     others = without_transient(others, usage, plan.notes)
     folders = {(folder + name).encode() for name in key_tree.folders(wanted.texts)}
     unlisted = [key for key, item in others.items() if not _is_placeholder(key, item, folders)]
@@ -215,9 +232,10 @@ def _plan(console: session.Session, folder: str, given: _Input, *, prune: bool, 
             kv_checks.check_roles(console, plan.schemas, folder, kv_changes.apply_changes(stored, plan.changes))
         )
     kv_mistakes.check_effects(console, plan)
+    answers = given.passwords.add_to_plan(plan, stored, prune=prune)
     if usage.hides_types:
         schemas = kv_file.index_schemas(folder, plan.schemas.resulting.stored)
-        markers = kv_types.build_markers(stored, plan, wanted.codes, schemas, sections)
+        markers = [*kv_types.build_markers(stored, plan, codes, schemas, sections), *answers]
         matcher = kv_changes.match_server_keys(usage)
         kv_types.add_to_plan(
             stored, plan, (one for one in markers if not matcher.matching_prefix(one.encode())), sections or ()
@@ -236,24 +254,33 @@ def _add_context(
     folder = plan.prefix
     plan.guard = plan.guard or kv.FolderGuard(prefix=folder, revision=stored.revision, count=0, lenient=True)
     plan.starts_history = usage.decides_stages and not folder.startswith(usage.history_prefixes)
-    plan.last_change = kv_changes.find_last_change(console, folder) if plan.is_empty else None
-    if usage.replaces_changes and not plan.is_empty:
+    plan.last_change = kv_changes.find_last_change(console, folder) if plan.keeps_keys else None
+    if usage.replaces_changes and not plan.keeps_keys:
         plan.restated = kv_overwrites.restate(console, plan, stored, files)
     kv_overwrites.add_to_plan(console, plan)
     return plan
 
 
-def _advise_on_env_file(folder: str) -> str:
-    name = kv_changes.format_key(folder.encode())
-    return (
-        "note: a .env file often has passwords, but keys are not secret; store each password with `tiercast secret put "
-        f"{shlex.quote(name + 'NAME')}` and remove its line; `tiercast kv exec {shlex.quote(name)} --secrets "
-        f"{shlex.quote(name)} --keep-names -- COMMAND` then passes both kinds under their own names"
-    )
+def _plan_sections(
+    console: session.Session, plan: kv_changes.Plan, given: _Input, texts: Mapping[str, str], usage: kv.Usage
+) -> list[kv_sites_file.Section] | None:
+    """Return the new sections, or None if the stored ones stay. Raises `PasswordError` if either has a password."""
+    stored = {}
+    if (given.sites or given.passwords.has_secrets) and plan.schemas.has_sections(plan.prefix):
+        answer = console.client().call(key_requests.get("sites", {"key": plan.prefix})).as_(site_values.FolderSites)
+        stored = {one.selector: one.values for one in answer.sections}
+    sections = None if given.sites is None else _add_sections(plan, given.sites, texts, stored, usage)
+    resulting = stored if sections is None else {one.selector: one.texts for one in sections}
+    given.passwords.check_sections(resulting, stored)
+    return sections
 
 
 def _add_sections(
-    console: session.Session, plan: kv_changes.Plan, sites: kv_file.Layers, texts: Mapping[str, str], usage: kv.Usage
+    plan: kv_changes.Plan,
+    sites: kv_file.Layers,
+    texts: Mapping[str, str],
+    stored: Mapping[str, Mapping[str, str]],
+    usage: kv.Usage,
 ) -> list[kv_sites_file.Section]:
     folder, schemas = plan.prefix, plan.schemas.resulting
     if schemas.own_text(folder) is None and not plan.schemas.has_sections(folder):
@@ -262,10 +289,6 @@ def _add_sections(
             f"--sites requires an owned folder, but {kv_changes.format_key(folder.encode())} has no schema of its own",
             hint=f"apply the whole folder {kv_changes.format_key(owner.prefix.encode())}" if owner else "add --schema",
         )
-    stored = {}
-    if plan.schemas.has_sections(folder):
-        answer = console.client().call(key_requests.get("sites", {"key": folder})).as_(site_values.FolderSites)
-        stored = {one.selector: one.values for one in answer.sections}
     found = kv_sites_file.to_sections(sites, folder, schemas.stored, texts, stored)
     plan.notes += [f"warning: {one}" for one in found.warnings]
     sections = tuple(

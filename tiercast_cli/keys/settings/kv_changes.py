@@ -60,6 +60,13 @@ class KeyChange(NamedTuple):
         return 0 if self.old is None else self.old.mod_revision
 
 
+class SecretChange(NamedTuple):
+    """An entry that becomes a secret of its folder, gets another value, or leaves the folder."""
+
+    action: str
+    key: bytes
+
+
 class Stored(NamedTuple):
     """The keys with an absolute prefix, all at one revision. They include the markers of types."""
 
@@ -106,6 +113,13 @@ class Plan:
     """Describes the changes of types and of order."""
     hidden: list[KeyChange] = dataclasses.field(default_factory=list)
     """The writes that store types and order."""
+    rewritten: list[bytes] = dataclasses.field(default_factory=list)
+    """The keys to write again if the markers change, so that their programs answer."""
+    secrets: list[SecretChange] = dataclasses.field(default_factory=list)
+    store_secrets: Callable[[], None] | None = None
+    """Is called after the confirmation, and before the keys are written."""
+    masked: Callable[[bytes], bool] = lambda _key: False
+    """Tells the keys whose values may be passwords."""
     restated: Restated | None = None
     unusable: list[kv.Unusable] = dataclasses.field(default_factory=list)
     """The faults that would keep a role from taking the keys."""
@@ -113,6 +127,9 @@ class Plan:
     def add_role_findings(self, *responses: kv.Checked) -> None:
         self.notes += dict.fromkeys(f"warning: {one}" for checked in responses for one in checked.warnings or ())
         self.unusable += dict.fromkeys(one for checked in responses for one in kv_checks.list_unusable(checked))
+
+    def hides(self, key: bytes) -> bool:
+        return self.schemas.hides(key) or self.masked(key)
 
     @property
     def writes(self) -> list[KeyChange]:
@@ -131,7 +148,13 @@ class Plan:
 
     @property
     def is_empty(self) -> bool:
-        return not (self.changes or self.retyped) and self.schemas.change is None and not self.section_changes
+        return self.keeps_keys and not self.secrets
+
+    @property
+    def keeps_keys(self) -> bool:
+        """Whether the plan changes at most the values of secrets."""
+        has_entries = self.changes or self.retyped or any(one.action != "update" for one in self.secrets)
+        return not has_entries and self.schemas.change is None and not self.section_changes
 
     @property
     def old_schema(self) -> str | None:
@@ -252,7 +275,7 @@ def _review_once(console: session.Session, plan: Plan, make_plan: Callable[[], P
     will_write = not plan.is_empty and not review.dry_run
     if review.form == "plain" or (will_write and not review.yes):
         say(_format_plan(plan), paint=_colourise)
-    if not plan.is_empty and (review.dry_run or not review.yes) and (change := _preview(console, plan, review, say)):
+    if not plan.keeps_keys and (review.dry_run or not review.yes) and (change := _preview(console, plan, review, say)):
         fields["staged"] = change
     if not _may_undo(console, plan, review) or (
         will_write and not review.yes and not console.confirmed("write these changes?")
@@ -260,8 +283,11 @@ def _review_once(console: session.Session, plan: Plan, make_plan: Callable[[], P
         console.message("nothing was written")
         return exits.Exit.INTERRUPTED
     code = exits.Exit.CHANGES if review.detailed_exitcode and not plan.is_empty else exits.Exit.OK
+    if plan.store_secrets is not None and not review.dry_run:
+        plan.store_secrets()
+        plan = dataclasses.replace(plan, secrets=[one for one in plan.secrets if one.action != "update"])
     if plan.is_empty:
-        return _settle(console, plan, make_plan, review, fields)
+        return _settle(console, plan, make_plan, review, fields) or code
     if review.dry_run:
         printing.print_structured(console, review.form, msgspec.json.encode(fields))
         return code
@@ -513,6 +539,9 @@ def _format_plan(plan: Plan) -> str:
     summary = _count(plan.changes) + f", and {wording.count(len(plan.retyped), 'change')} of type or order" * bool(
         plan.retyped
     )
+    if plan.secrets:
+        lines += (f"{_SIGNS[one.action]} secret {format_key(one.key)}" for one in plan.secrets)
+        summary += f", and {wording.count(len(plan.secrets), 'secret')} to change"
     if (change := plan.schemas.change) is not None:
         action = _schema_action(plan.old_schema, change.text)
         added, removed = checking.changed_fields(
@@ -559,7 +588,7 @@ def _format_change(change: KeyChange, plan: Plan) -> Iterator[str]:
 
 def _format_values(key: bytes, before: bytes | None, after: bytes | None, note: str, plan: Plan) -> Iterator[str]:
     head = f"{'+' if before is None else '-' if after is None else '~'} {format_key(key)}"
-    if plan.schemas.hides(key):
+    if plan.hides(key):
         hidden = (kv_schemas.HIDDEN for data in (before, after) if data is not None)
         yield f"{head}: {' -> '.join(hidden)}{note}"
         return
@@ -593,6 +622,8 @@ def _plan_to_json(plan: Plan) -> dict[str, Any]:
         result["schema"] = {"action": action, "prefix": change.prefix, "old": old, "new": new}
     if plan.retyped:
         result["types"] = [line.removeprefix("~ ") for line in plan.retyped]
+    if plan.secrets:
+        result["secrets"] = [{"action": one.action, "key": one.key.decode()} for one in plan.secrets]
     if plan.effects:
         result["sites"] = plan.effects
     return result
@@ -600,7 +631,7 @@ def _plan_to_json(plan: Plan) -> dict[str, Any]:
 
 def _to_json(change: KeyChange, plan: Plan) -> dict[str, str | None]:
     parts = {"key": change.key, "old": change.old_value, "new": change.new}
-    if plan.schemas.hides(change.key):
+    if plan.hides(change.key):
         parts |= {name: kv_schemas.HIDDEN.encode() for name in ("old", "new") if parts[name] is not None}
     try:
         fields = {name: None if data is None else data.decode() for name, data in parts.items()}

@@ -7,7 +7,7 @@ from typing import Final
 
 from tiercast import errors
 from tiercast.api import kv, site_values
-from tiercast.common import key_names, key_tree, wording
+from tiercast.common import key_names, key_secrets, key_tree, wording
 from tiercast.connection import key_requests
 from tiercast_cli.console import exits, session
 from tiercast_cli.keys import kv_requests
@@ -47,8 +47,14 @@ def _print_keys(
         raise errors.RefusedError(f"these keys are not text: {kv_changes.list_keys(binary)}", hint=_USE_LINES)
     texts = key_tree.drop_placeholders({item.key.removeprefix(folder): item.value for item in stored.values()})
     hidden = {item.key.removeprefix(folder): "" for key, item in stored.items() if key_names.is_type_marker(key)}
+    secrets = dict.fromkeys(key_secrets.list_secrets(hidden), key_secrets.PLACEHOLDER)
+    notes += kv_changes.describe_keys(
+        [(folder + name).encode() for name in secrets], f"wrote {key_secrets.PLACEHOLDER} for {{}} that a secret holds"
+    )
     with _refusing(_USE_LINES):
-        console.raw(kv_file.format_file(texts | hidden, form, folder, kv_schemas.read(console, folder).stored))
+        console.raw(
+            kv_file.format_file(texts | secrets | hidden, form, folder, kv_schemas.read(console, folder).stored)
+        )
     known = texts | hidden
     markers = [key for key, item in stored.items() if item.key.removeprefix(folder) not in known]
     notes += kv_changes.describe_keys(markers, "left out {} marking a folder")

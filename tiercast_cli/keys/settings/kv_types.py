@@ -117,7 +117,7 @@ def add_to_plan(
     before, after = set(_list_markers(stored)), set(markers)
     if before == after:
         return
-    old, new, touched = key_types.Types(before), key_types.Types(after), list[str]()
+    old, new, touched = key_types.Types(before), key_types.Types(after), [one.decode() for one in plan.rewritten]
     texts = {plan.prefix + name: text for name, text in _resulting_texts(stored, plan).items()}
     changed = {one.key for one in plan.changes}
     kept = {name: text for name, text in texts.items() if name.encode() not in changed}

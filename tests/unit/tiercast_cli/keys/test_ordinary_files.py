@@ -184,12 +184,6 @@ async def apply(world, files, *words, prefix="flags/"):
 
 
 @pytest.mark.anyio
-async def test_an_env_file_that_adds_keys_draws_advice_on_passwords(world):
-    first, second = [await apply(world, {".env": f"PORT={port}\n"}) for port in (1, 2)]
-    assert ["secret put flags/NAME" in one.stderr for one in (first, second)] == [True, False]
-
-
-@pytest.mark.anyio
 async def test_the_command_names_the_profiles_that_it_skips(world):
     done = await apply(world, {"a.yml": SPRING}, "--profile", "prod")
     assert ((await world.values())["port"], "test, ci" in done.stderr) == ("2", True)
