@@ -41,7 +41,10 @@ def test_the_wheel_has_one_package_and_needs_only_the_msgspec_of_the_full_packag
     assert {name.partition("/")[0] for name in contents(small.wheel)} == {"tiercast", information}
     full = tomllib.loads((CHECKOUT / "pyproject.toml").read_text())["project"]
     distribution = importlib.metadata.Distribution.at(small.packages / information)
-    assert distribution.requires == [one for one in full["dependencies"] if one.startswith("msgspec")]
+    required, parser = (
+        next(one for one in full["dependencies"] if one.startswith(name)) for name in ("msgspec", "prometheus_client")
+    )
+    assert distribution.requires == [required, f"{parser.replace('_', '-')}; extra == 'metrics'"]
     assert distribution.metadata["Requires-Python"] == ">=3.11"  # programs need not have the Python of the server
     assert distribution.read_text("licenses/LICENSE") == (CHECKOUT / "LICENSE").read_text()
     assert not distribution.entry_points
