@@ -183,6 +183,14 @@ def expect_staged_end(world, state, prices):
         raise BrokenPromiseError("story", f"the prices are {found} after the change {change}")
 
 
+@registry.action(weight=0)
+def expect_staged_replacement(world):
+    """For stories: the running change has replaced the previous one."""
+    change = _open_change(world)
+    if [one["state"] for one in change.get("earlier", ())[:1]] != ["superseded"]:
+        raise BrokenPromiseError("story", f"this change has replaced no other: {change}")
+
+
 @registry.action(weight=0, stage=(1,))
 def abort_staged_settings(world, stage):
     """For stories: the change is still in this stage, and the outcome names the offline servers."""
