@@ -15,7 +15,7 @@ A revert of `flags/` to revision 3 would now miss `flags/a`, so it is rejected. 
 """
 
 import hashlib
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from typing import Final
 
 import msgspec
@@ -55,13 +55,19 @@ class Horizons:
         covering = (one for one in self._of(_Cause.LISTED) if one.start <= start and end <= one.end)
         return min(covering, key=lambda one: one.seen, default=None)
 
-    def follow_prefixes(self, prefixes: tuple[bytes, ...], quiet_since: int, revision: int, wall: float) -> None:
-        """Note which prefixes are listed at `revision`. No key has been deleted after the revision `quiet_since`."""
-        for start, end in _ranges(prefixes):
+    def follow_prefixes(
+        self, prefixes: tuple[bytes, ...], quiet_since: int, revision: int, wall: float, known: Collection[bytes] = ()
+    ) -> None:
+        """Note which prefixes are listed at `revision`. No key has been deleted after the revision `quiet_since`.
+        `known` holds the prefixes of the previous call, if the horizons have been kept current since.
+        """
+        for start, end in _ranges(sorted(set(prefixes).difference(known))):
             new = key_history.Horizon(_Cause.LISTED, start, end, quiet_since, wall, revision)
-            known = self.listing(start, end) or self._infer_listing(new)
-            self._store(msgspec.structs.replace(known, start=start, end=end))
-        self._remove(one for one in self._of(_Cause.LISTED) if not one.start.startswith(prefixes))
+            earlier = self.listing(start, end) or self._infer_listing(new)
+            self._store(msgspec.structs.replace(earlier, start=start, end=end))
+        if ended := tuple(set(known).difference(prefixes)) if known else (b"",):
+            candidates = (one for one in self._of(_Cause.LISTED) if one.start.startswith(ended))
+            self._remove([one for one in candidates if not one.start.startswith(prefixes)])
 
     def _infer_listing(self, new: key_history.Horizon) -> key_history.Horizon:
         """Version 0.8.0 stored no horizons. Its histories are complete since their first entry after the last gap."""

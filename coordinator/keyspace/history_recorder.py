@@ -86,7 +86,7 @@ class Recorder:
         self.last_deletion = 0
         """No key of a user has been deleted after this revision, inside or outside the prefixes."""
         self.prefixes: tuple[bytes, ...] = ()
-        """`keys.history` and the recorded folders. After a change, `reset` must be called before the next write."""
+        """`keys.history` and the recorded folders. It changes with `set_prefixes`, or directly before `reset`."""
         self.written = 0
         """The revision of the last transaction that is known to have stored a record."""
         self._revision = 0
@@ -308,15 +308,41 @@ class Recorder:
                 if last and last[0].type is _Type.PUT and not last[0].lease:  # a leased key may have expired before
                     self.index.add(_entry_of_deletion(key, deletion))
             finish(self._finish_deletion(store_key, deletion))
-        current = {item.key: item for item in self.covered(scan)}
-        for key, slots in list(self.index.slots.items()):
-            if key.startswith(self._recorded):
+        self.unrecorded = self._reconcile(list(self.index.slots), self.covered(scan), key_leases, wall)
+        self._revision = scan.revision
+
+    def set_prefixes(
+        self, prefixes: tuple[bytes, ...], added: port.Scan, key_leases: Container[int], wall: float
+    ) -> None:
+        """Start the histories under new prefixes, and end those under removed ones. `added` has the keys under the new
+        prefixes, at the revision up to which all changes have been applied. `key_leases` is as for `reset`.
+        """
+        known, self.prefixes = self.prefixes, prefixes
+        self.horizons.follow_prefixes(prefixes, self.last_deletion, added.revision, wall, known)
+        changed = tuple(set(prefixes).symmetric_difference(known))
+        if not set(known).issubset(prefixes):
+            ended = [key for key in self.unrecorded if key.startswith(changed) and not key.startswith(prefixes)]
+            for key in ended:
+                del self.unrecorded[key]
+        histories = (key for key in self.index.slots if key.startswith(changed))
+        affected = [key for key in histories if key.startswith(prefixes) != key.startswith(known)]
+        new = (item for item in added.items if not item.key.startswith(known))
+        self.unrecorded |= self._reconcile(affected, new, key_leases, wall)
+
+    def _reconcile(
+        self, histories: Iterable[bytes], items: Iterable[port.KeyValue], key_leases: Container[int], wall: float
+    ) -> dict[bytes, port.KeyValue]:
+        """Compare the `histories` of some keys with the current `items`, and end those that are no longer recorded.
+        Return the items that have no history yet.
+        """
+        current, recorded = {item.key: item for item in items}, self._recorded
+        for key, slots in [(key, self.index.slots[key]) for key in histories]:
+            if key.startswith(recorded):
                 self._compare(slots, current.pop(key, None), wall)
                 self.sections.follow(key)
             elif slots[-1].type is not _Type.GAP and not key.startswith(key_history.SECTIONS):
                 self._add_after(slots[-1], _Type.GAP, wall)
-        self.unrecorded = {key: item for key, item in current.items() if not item.lease or item.lease in key_leases}
-        self._revision = scan.revision
+        return {key: item for key, item in current.items() if not item.lease or item.lease in key_leases}
 
     def _compare(self, slots: list[history_index.Slot], item: port.KeyValue | None, wall: float) -> None:
         """Add what a key's current state shows to be missing from its history."""

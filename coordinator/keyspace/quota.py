@@ -9,7 +9,7 @@ configuration does not count.
 
 import contextlib
 import operator
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import AsyncIterator, Callable, Collection, Iterable
 
 import anyio
 
@@ -41,7 +41,10 @@ class Usage:
         self.owned = owned_folders.OwnedFolders()
         self._listed: tuple[bytes, ...] = ()
         self._history_events: list[port.Event] = []
-        self._watching: anyio.CancelScope | None = None
+        self._has_new_prefixes = False
+        """Whether `history.prefixes` may be outdated."""
+        self._waiting: anyio.CancelScope | None = None
+        """Cancelling this scope wakes `follow` if it is waiting for changes, and otherwise has no effect."""
         self._external = store if isinstance(store, port.External) else None
         self._sizes: dict[bytes, int] = {}
         self._held: set[Reservation] = set()
@@ -112,37 +115,56 @@ class Usage:
         ):
             self.of_servers = server_keys.ServerKeys(templates, self._sizes, known)
 
-    def keep_history(self, prefixes: tuple[bytes, ...]) -> None:
-        """Set the prefixes of `keys.history`."""
-        self._listed = prefixes
-        self._follow_prefixes()
+    @property
+    def has_histories(self) -> bool:
+        """Whether any prefix has a history, or is about to get one."""
+        return bool(self.history.prefixes or self._listed)
 
-    @contextlib.contextmanager
-    def recording(self, operations: Iterable[commands.Operation]) -> Iterator[None]:
-        """Keep a folder's history while its first record is committed, so that the first change has its author too."""
+    def keep_history(self, prefixes: tuple[bytes, ...]) -> None:
+        """Set the prefixes of `keys.history`. Writes wait until the keys under the new prefixes have been read."""
+        if prefixes != self._listed:
+            self._listed = prefixes
+            self._block_writes()
+            self._note_new_prefixes()
+
+    @contextlib.asynccontextmanager
+    async def recording(self, operations: Iterable[commands.Operation]) -> AsyncIterator[None]:
+        """Keep a folder's history while its first record is committed, so that the first change has its author too.
+        Raises `NoCoordinatorError` if the history cannot be started in time.
+        """
         written = (one.key for one in operations if isinstance(one, commands.Put))
         kinds = state_keys.KV_SCHEMAS, state_keys.KV_FOLDERS
         folders = {state_keys.folder_of_record(key) for key in written if key.startswith(kinds)}
         self.owned.pending |= folders
-        self._follow_prefixes()
         try:
+            if folders:
+                self._note_new_prefixes()
+                await self._wait_for_history(folders)
             yield
         finally:
             self.owned.pending -= folders
-            self._follow_prefixes()
+            if folders:
+                self._note_new_prefixes()
 
-    def _recorded_prefixes(self) -> tuple[bytes, ...]:
+    async def _wait_for_history(self, folders: Collection[bytes]) -> None:
+        with anyio.move_on_after(COUNTED_S):
+            while not all(folder.startswith(self.history.prefixes) for folder in folders):
+                await self._wait_for_progress()
+            return
+        raise errors.NoCoordinatorError("the coordinator is still reading the folder's keys", hint="try again shortly")
+
+    def _take_new_prefixes(self) -> tuple[bytes, ...]:
+        self._has_new_prefixes = False
         return published_keys.drop_nested_prefixes((*self._listed, *self.owned.recorded, *self.owned.pending))
 
-    def _follow_prefixes(self) -> None:
-        """If the prefixes that have a history differ, writes wait until all keys have been read again."""
-        if (prefixes := self._recorded_prefixes()) == self.history.prefixes:
-            return
-        self.history.prefixes = prefixes
+    def _note_new_prefixes(self) -> None:
+        self._has_new_prefixes = True
+        if self._waiting is not None:
+            self._waiting.cancel()
+
+    def _block_writes(self) -> None:
         if self.is_counted:
             self.is_counted, self._counted = False, anyio.Event()
-        if self._watching is not None:
-            self._watching.cancel()
 
     async def wait_for_revision(self, revision: int) -> None:
         """Wait until the count includes a write of users' keys. Raises `TimeoutError` if that takes too long."""
@@ -161,8 +183,16 @@ class Usage:
 
     async def _wait_until(self, revision: int) -> None:
         while self.revision < revision:
-            self._advanced = self._advanced or anyio.Event()
-            await self._advanced.wait()
+            await self._wait_for_progress()
+
+    async def _wait_for_progress(self) -> None:
+        self._advanced = self._advanced or anyio.Event()
+        await self._advanced.wait()
+
+    def _announce_progress(self) -> None:
+        if self._advanced is not None:
+            self._advanced.set()
+            self._advanced = None
 
     async def follow(self) -> None:
         """Watch the users' keys and keep their count and size current, until the task is cancelled. Raises
@@ -172,45 +202,72 @@ class Usage:
             with contextlib.suppress(errors.TiercastError):  # the default quota applies until a later status
                 await self._store.status()  # measures the store, on whose size the quota depends
         while True:
-            self._watching = anyio.CancelScope()
-            with self._watching, contextlib.closing(self._store.watch(state_keys.KV_AND_HISTORY)) as watch:
+            with contextlib.closing(self._store.watch(state_keys.KV_AND_HISTORY)) as watch:
                 await self._follow(watch)
+            self._block_writes()
 
     async def _follow(self, watch: port.Watch) -> None:
-        self._history_events = []
+        """Follow a watch, and return if all keys must be read again."""
+        batch: port.Batch | None = await watch.next()
         while True:
-            batch, owned = await watch.next(), self.owned.recorded
-            for start in range(0, len(batch.events), limits.KV_EVENTS_PER_TURN):
-                if start:
-                    self._counting = batch.revision
-                    await anyio.sleep(limits.KV_TURN_PAUSE_S)
-                self._count(batch.events[start : start + limits.KV_EVENTS_PER_TURN])
-            if batch.reset is not None:
-                items = batch.reset.items
-                stored = (one for kind in owned_folders.RECORDS for one in history_recorder.with_prefix(items, kind))
-                self.owned.reset(stored, batch.revision)
-                self.history.prefixes = self._recorded_prefixes()
-                self._reset(batch.reset, await self._read_key_leases(batch.reset))
-            elif self._history_events:
-                await self._update_history(batch.revision)
-                self._history_events = []
-            self._finish_batch(batch)
-            if self.owned.recorded is not owned:
-                self._follow_prefixes()
+            if batch is not None:
+                await self._take_batch(batch)
+            while self._has_new_prefixes:
+                if not await self._follow_prefixes(watch.revision):
+                    return
+            self.is_counted = True
+            self._counted.set()
+            batch, self._waiting = None, anyio.CancelScope()
+            with self._waiting:
+                batch = await watch.next()
+            self._waiting = None
+
+    async def _take_batch(self, batch: port.Batch) -> None:
+        owned = self.owned.recorded
+        for start in range(0, len(batch.events), limits.KV_EVENTS_PER_TURN):
+            if start:
+                self._counting = batch.revision
+                await anyio.sleep(limits.KV_TURN_PAUSE_S)
+            self._count(batch.events[start : start + limits.KV_EVENTS_PER_TURN])
+        if batch.reset is not None:
+            items = batch.reset.items
+            stored = (one for kind in owned_folders.RECORDS for one in history_recorder.with_prefix(items, kind))
+            self.owned.reset(stored, batch.revision)
+            self.history.prefixes = self._take_new_prefixes()
+            self._reset(batch.reset, await self._read_key_leases(tuple(self.history.covered(batch.reset))))
+        elif self._history_events:
+            await self._update_history(batch.revision)
+            self._history_events = []
+        self._finish_batch(batch)
+        self._has_new_prefixes |= self.owned.recorded is not owned
+
+    async def _follow_prefixes(self, revision: int) -> bool:
+        """Start and end the histories whose prefixes have changed. Only the keys under the new prefixes are read, as of
+        the `revision` that the watch has reached. Return False if the store cannot provide them.
+        """
+        prefixes, known = self._take_new_prefixes(), self.history.prefixes
+        if prefixes == known:
+            return True
+        items: list[port.KeyValue] = []
+        for prefix in sorted(set(prefixes).difference(known)):
+            try:
+                items += () if prefix.startswith(known) else (await self._store.scan(prefix, revision=revision)).items
+            except errors.TiercastError:
+                return False
+        self.history.set_prefixes(
+            prefixes, port.Scan(tuple(items), revision), await self._read_key_leases(items), self._wall()
+        )
+        self._announce_progress()
+        return True
 
     async def _update_history(self, revision: int) -> None:
-        steps = self.history.apply(self._history_events, revision, self._wall())
-        try:
-            for count, _ in enumerate(steps, 1):
-                if not count % HISTORY_KEYS_PER_TURN:
-                    await anyio.sleep(limits.KV_TURN_PAUSE_S)
-        finally:
-            if self._watching is not None and self._watching.cancel_called:
-                history_recorder.finish(steps)  # the next watch must not find half of a transaction
+        for count, _ in enumerate(self.history.apply(self._history_events, revision, self._wall()), 1):
+            if not count % HISTORY_KEYS_PER_TURN:
+                await anyio.sleep(limits.KV_TURN_PAUSE_S)
 
-    async def _read_key_leases(self, scan: port.Scan) -> set[int]:
-        """Return the leases of puts with a TTL, if the history needs them."""
-        while any(item.lease for item in self.history.covered(scan)):
+    async def _read_key_leases(self, recorded: Collection[port.KeyValue]) -> set[int]:
+        """Return the leases of puts with a TTL, if the history of these keys needs them."""
+        while any(item.lease for item in recorded):
             try:
                 items = (await self._store.scan(state_keys.KV_LEASES)).items
             except errors.TiercastError:
@@ -254,22 +311,17 @@ class Usage:
 
     def _reset(self, scan: port.Scan, key_leases: set[int]) -> None:
         items = history_recorder.with_prefix(scan.items, state_keys.KV)
-        before, self._sizes = self._sizes, {item.key: len(item.key) + len(item.value) for item in items}
-        if self.is_counted or not self.revision or not before.keys() <= self._sizes.keys():  # events were missed
-            self.history.last_deletion = scan.revision
+        self._sizes = {item.key: len(item.key) + len(item.value) for item in items}
+        self.history.last_deletion = scan.revision  # events were missed
         self.size_bytes = sum(self._sizes.values())
         self.published = self.by_site(self.published.sites)
         self.of_servers.recount(self._sizes)
         self.attachments.reset(items)
         self.history.reset(scan, key_leases, self._wall())
-        self.is_counted = True
-        self._counted.set()
 
     def _finish_batch(self, batch: port.Batch) -> None:
         self.revision = batch.revision
-        if self._advanced is not None:
-            self._advanced.set()
-            self._advanced = None
+        self._announce_progress()
         if self._held:
             self._held = {one for one in self._held if not one.revision or one.revision > batch.revision}
             self._held_bytes = sum(map(operator.attrgetter("size_bytes"), self._held))

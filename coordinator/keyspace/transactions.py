@@ -318,7 +318,7 @@ class Keyspace:
             yield functools.partial(self._commit_held, hold)
 
     async def _commit_held(self, hold: write_lock.Hold, arguments: Branches, request: str) -> port.TxnResult:
-        with self.usage.recording(arguments.success):
+        async with self.usage.recording(arguments.success):
             return await self._commit_fenced(hold, arguments, request)
 
     async def _commit_fenced(self, hold: write_lock.Hold, arguments: Branches, request: str) -> port.TxnResult:
@@ -455,7 +455,7 @@ class Keyspace:
         """
         async with self._lock:
             with contextlib.ExitStack() as stack:
-                if account and self.history.prefixes:
+                if account and self.usage.has_histories:
                     await self.usage.wait_until_counted()
                     stack.enter_context(self.history.revoking(lease, account, self._clock.wall()))
                 end = self.store.revoke if account or self.external is None else self.external.expire
