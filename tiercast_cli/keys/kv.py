@@ -219,11 +219,14 @@ def put(  # noqa: PLR0913 one for each option
         raise errors.UsageError(f"--lease, --ttl, --if-absent and --if-revision cannot be used with {option}")
     if site is not None:
         data = kv_outbox.read_value(console, value, limits.KV_SECTIONS_BYTES)
+        _check_type(console, key, data)
         return kv_site_writes.write(console, key, site, data, writer, form)
     if socket is not None:
         data = kv_outbox.read_value(console, value, limits.OUTBOX_ENTRY_BYTES)
         return kv_outbox.write(socket, "put", key, data, writer.local_wait_s(), form)
     data = kv_outbox.read_value(console, value, limits.STORE_VALUE_BYTES)
+    if is_immediate or revision is not None:
+        _check_type(console, key, data)
     if not is_immediate:
         return writer.finish(key, _submit_put(writer, key, data, revision), form, is_single=True)
     request = _encode_put(key, data) | {"lease": lease} | ({} if ttl is None else {"ttl_s": ttl})
@@ -233,6 +236,13 @@ def put(  # noqa: PLR0913 one for each option
         answer = kv_requests.post(console, "put", request)
     _read_result(console, answer)
     return writer.finish(key, kv_writes.Result(msgspec.json.decode(answer.body)), form, is_single=True)
+
+
+def _check_type(console: session.Session, key: str, data: bytes) -> None:
+    """Raise `UsageError` for a value that does not fit its key. The coordinator checks only a plain put for that."""
+    write = _encode_put(key, data)
+    plain = {"encoding": write.pop("encoding", None), "writes": [write]}
+    kv_writes.Writer(console, None, urgent=True).submit(plain, is_dry_run=True)
 
 
 def _submit_put(writer: kv_writes.Writer, key: str, data: bytes, revision: int | None) -> kv_writes.Result:

@@ -15,7 +15,7 @@ from tiercast.connection import key_requests
 from tiercast_cli.console import exits, options, session
 from tiercast_cli.console.output import printing
 from tiercast_cli.keys import kv_listing, kv_requests, kv_writes
-from tiercast_cli.keys.settings import kv_changes, kv_rewind, kv_schemas, kv_sites, kv_stages
+from tiercast_cli.keys.settings import kv_changes, kv_nulls, kv_rewind, kv_schemas, kv_sites, kv_stages
 
 RECENT = 100  # changes of a prefix, unless --limit is given
 UNKNOWN = "unknown"
@@ -224,10 +224,8 @@ def _restore(
     if lease:
         result = _put_at_once(console, found.mod_revision, target, lease)
     else:
-        request = {
-            "writes": [{"key": name, "value": target.data, "revision": found.mod_revision}],
-            "encoding": "base64",
-        }
+        write = {"key": name, "value": target.data, "revision": found.mod_revision}
+        request = {"writes": [write, *kv_nulls.plan_retyping(console, name, target)], "encoding": "base64"}
         result = review.writer.write(request) if if_revision is None else review.writer.write_if(request)
     if result is None:
         return None

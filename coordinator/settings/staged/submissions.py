@@ -26,7 +26,9 @@ async def plan(
     ctx: context.RequestContext, caller: context.Caller, request: staged_changes.NewChange
 ) -> staged_changes.Found:
     """Return what would become of a change. Raises the errors of `start`, but needs only the right to read."""
-    return await _Submission(submitted.Submitted(ctx, caller, request, is_dry_run=True)).run()
+    own = submitted.Submitted(ctx, caller, request, is_dry_run=True)
+    await own.check_type()
+    return await _Submission(own).run()
 
 
 async def start(
@@ -34,7 +36,7 @@ async def start(
 ) -> staged_changes.Found:
     """Raises the errors of `operations.txn`, and `RefusedError` if the change needs stages that it cannot have."""
     own = submitted.Submitted(ctx, caller, request, is_dry_run=False)
-    misfits, found = await own.describe_misfits(), await _Submission(own).run()
+    misfits, found = await own.check_type(), await _Submission(own).run()
     return found if found.change is None else msgspec.structs.replace(found, warnings=(*found.warnings, *misfits))
 
 

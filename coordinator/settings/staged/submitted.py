@@ -12,11 +12,12 @@ from coordinator.keyspace import key_access, owned_folders, request_records, req
 from coordinator.keyspace.sites import evaluation, sections
 from coordinator.keyspace.stages import proofs, record
 from coordinator.request import context
+from coordinator.settings.staged import value_types
 from coordinator.state import keys
 from coordinator.store import commands
 from tiercast import errors
 from tiercast.api import kv, staged_changes
-from tiercast.common import key_names, key_secrets, key_types, limits
+from tiercast.common import limits
 from tiercast_core.document import rollout_settings, upward_keys
 
 
@@ -52,22 +53,15 @@ class Submitted:
         elif not (is_dry_run or self.selected):
             access.rights.check_write(self.guarded)
 
-    async def describe_misfits(self) -> list[str]:
-        """Return a warning if the change is one put, whose value does not have the type that a file gave its key."""
-        if len(self.keys) != 1 or (value := self.keys[0][1].value) is None:
+    async def check_type(self) -> list[str]:
+        """Check a change that is one put against its key's type, and return the warnings. A put with a condition may
+        restore an earlier value, so it is never rejected.
+        """
+        if len(self.keys) != 1 or (value := (write := self.keys[0][1]).value) is None:
             return []
-        key, data = self.keys[0][0], key_access.decode_text(value, self.request.encoding)
-        prefix = key[: key.rfind(b"/") + 1] + key_names.TYPE_MARKER.encode()
-        markers = (await self._space.store.scan(prefix, limit=limits.KV_PAGE_KEYS)).items
-        name, *names = (
-            one.removeprefix(keys.KV).decode(errors="replace") for one in (key, *(item.key for item in markers))
-        )
-        if name in key_secrets.list_secrets(names):
-            raise errors.RefusedError(
-                f"nothing was written, because {upward_keys.format_key(key)} is a secret of its folder",
-                hint=f"run `tiercast secret put {key_secrets.to_secret_name(name)}`",
-            )
-        return key_types.Types(names).describe_misfits({name: data.decode(errors="replace")})
+        data = key_access.decode_text(value, self.request.encoding)
+        is_strict = write.revision is msgspec.UNSET and not self.request.folder
+        return await value_types.check(self.access, self.keys[0][0], data, is_strict=is_strict)
 
     def lies_within(self, folder: bytes) -> bool:
         return all(key.startswith(folder) for key, _ in self.selected)

@@ -253,6 +253,8 @@ async def test_a_request_whose_response_is_lost_takes_effect_once(world, monkeyp
     run = submissions._Submission.run
 
     async def lose_response(submission):
+        if submission._own.is_dry_run:  # the check of the value's type
+            return await run(submission)
         monkeypatch.setattr(submissions._Submission, "run", run)
         if (await run(submission)).done is None:
             await world.end()

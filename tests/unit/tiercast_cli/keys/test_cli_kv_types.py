@@ -69,8 +69,9 @@ async def test_a_null_sets_no_variable(world):
 
 async def test_a_put_keeps_the_type_and_a_text_that_does_not_fit_is_named(world):
     await apply(world, "name: a\nprice: 1\ncount: 2\n")
-    for name, text in {"name": "7", "price": "1.10", "count": "many", "other": "7"}.items():
+    for name, text in {"name": "7", "price": "1.10", "other": "7"}.items():
         await run(world, "put", f"shop/{name}", text)
+    await world.put("shop/count", "many")
     converter, texts = settings_variables.JsonVariable("CONFIG"), await read(world)
     assert converter.convert(texts)["CONFIG"] == '{"name":"7","price":1.10,"count":"many","other":7}'
     (warning,) = converter.warnings(texts, None)
@@ -78,11 +79,46 @@ async def test_a_put_keeps_the_type_and_a_text_that_does_not_fit_is_named(world)
 
 
 @pytest.mark.parametrize(("text", "count"), [("many", 1), ("2.50", 0), ("null", 0)])
-async def test_the_writer_is_warned_of_a_text_that_does_not_fit(world, text, count):
+async def test_a_conditional_writer_is_warned_of_a_text_that_does_not_fit(world, text, count):
     await apply(world, "db: {port: 1}\n")
-    write = staged_changes.Write(key="shop/db/port", value=text)
+    revision = (await world.store.get(b"/kv/shop/db/port")).mod_revision
+    write = staged_changes.Write(key="shop/db/port", value=text, revision=revision)
     found = await world.call(base.Verb.KV_STAGE, staged_changes.NewChange(writes=(write,), urgent=True))
     assert ["shop/db/port (number)" in one for one in found.get("warnings", ())] == [True] * count
+
+
+async def test_a_put_that_does_not_fit_its_key_changes_nothing(world):
+    await apply(world, "debug: true\nport: 8080\nhosts: [a]\nname: a\n")
+    before = await read(world)
+    condition = ("--if-revision", str((await world.store.get(b"/kv/shop/port")).mod_revision))
+    puts = [("debug", "off"), ("port", "8O80"), ("hosts", "a,b"), ("name", "null")]
+    for name, text, *words in (*puts, ("port", "8O80", *condition), ("debug", "off", "--ttl", "1h")):
+        done = await world.tiercast("kv", "put", f"shop/{name}", text, *words)
+        assert (done.exit, f"shop/{name}" in done.stderr, await read(world)) == (64, True, before), done
+
+
+async def test_a_put_at_a_site_must_fit_its_key_too(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    async with (world := staged_world.World(monkeypatch)).leader():
+        await world.label(staged_world.COUNTRIES)
+        assert (await world.kv_apply("id: 1\n", None, schema={})).exit == 0
+        puts = [await world.tiercast("kv", "put", "till/id", text, "--site", "b1", "--urgent") for text in "x2"]
+        assert [one.exit for one in puts] == [64, 0]
+
+
+async def test_a_key_that_is_null_takes_any_value_and_can_become_null_again(world):
+    await apply(world, "proxy: null\nport: 1\n")
+    for name, text in (("proxy", "a"), ("proxy", "1"), ("proxy", "null"), ("port", "null"), ("port", "auto")):
+        await run(world, "put", f"shop/{name}", text)
+    assert to_json(await read(world)) == '{"proxy":null,"port":"auto"}'
+
+
+@pytest.mark.parametrize("earlier", ["null", '"null"'])
+async def test_the_revert_of_one_key_restores_a_null_as_a_null_and_a_text_as_a_text(world, earlier):
+    for text in (earlier, "a"):
+        await apply(world, f"proxy: {text}\nport: '1'\n")
+    await run(world, "revert", "shop/proxy", "--yes")
+    assert to_json(await read(world)) == f'{{"proxy":{earlier},"port":"1"}}'
 
 
 async def test_the_schema_types_keys_that_the_file_lacks(world, tmp_path):
