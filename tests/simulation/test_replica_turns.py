@@ -247,7 +247,7 @@ def test_a_liveness_probe_fails_a_staged_change_on_one_host(after_s):
 
 @pytest.mark.parametrize("kind", ["good", "exits_late"])
 @pytest.mark.parametrize("keeps_names", [False, True])
-def test_a_rolling_update_leaves_the_trial_to_one_pod_at_a_time(kind, keeps_names):
+def test_a_rolling_update_gives_untried_values_to_one_pod_at_a_time(kind, keeps_names):
     service, first = begin_staged_change(4, kind)
     service.wait(20)
     for old in sorted(service.pods, key=lambda one: one is not first):

@@ -324,7 +324,7 @@ def test_a_module_that_runs_to_its_end_has_finished(tmp_path):
 
 
 @pytest.mark.parametrize("method", ["fork", "forkserver", "spawn"])
-def test_a_worker_that_fails_beside_its_parent_is_a_failure(system, client, folder, environment, tmp_path, method):
+def test_a_worker_that_fails_under_a_living_parent_is_a_failure(system, client, folder, environment, tmp_path, method):
     ending = "sys.exit(3)" if method == "spawn" else "1 / 0"
     program = f"""
         import dataclasses, multiprocessing, os, sys, tiercast

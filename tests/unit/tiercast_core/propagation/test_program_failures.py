@@ -109,7 +109,7 @@ def test_a_restart_of_all_workers_is_one_failure_and_recycling_them_is_none(proc
 
 
 @pytest.mark.parametrize(("last", "counts"), [({"callback_error": "KeyError"}, [1, 2, 3]), (None, [0, 1, 2])])
-def test_each_round_of_workers_that_die_beside_their_parent_is_one_failure(processes, last, counts):
+def test_each_round_of_workers_that_die_under_a_living_parent_is_one_failure(processes, last, counts):
     """The first round of ends by a signal could be a rolling restart."""
     found = []
     for name in ("parent", "a0", "b0"):
