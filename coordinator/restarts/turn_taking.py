@@ -37,13 +37,16 @@ class TurnTaking:
         is_by_type = is_stage and self._by_type and not self._expanded.document.roles[role.name].like
         return role.type if is_by_type else replica_sets.name_of(self._expanded, role)
 
+    def _template_of(self, role: _Role) -> str:
+        return self._expanded.document.roles[role.name].like or ""
+
     def evaluate(self, restarts: Sequence[projection.Restart]) -> tuple[bool, tuple[str, ...]]:
         """Return whether any program of a group of restarts takes turns with a replica, and the replica sets of which
         no replica stays up at some site.
         """
         stopping = {(one.server.name, role) for one in restarts for role in one.stopped}
         turns, interrupted = list[bool](), set[str]()
-        with_copies: dict[tuple[str, str, str], bool] = {}
+        with_copies: dict[tuple[str, str, replica_sets.TurnGroup | None], bool] = {}
         for restart in restarts:
             keep_per = self._keep_per if restart.owed is None else restart.owed.keep_per
             for program in restart.programs:
@@ -61,7 +64,7 @@ class TurnTaking:
                 name = self._set_of(role, is_stage=restart.owed is None)
                 sites = self._replicas[name]
                 is_elsewhere = len(sites) > 1 and keep_per != replica_sets.SITE
-                key = restart.server.name, name, replica_sets.copy_stem(role)
+                key = restart.server.name, name, replica_sets.turn_group(role, self._template_of(role))
                 if key not in with_copies:
                     with_copies[key] = self._takes_turns_with_copies(role, restart, sites[role.site])
                 is_covered = with_copies[key] or any(
@@ -95,7 +98,9 @@ class TurnTaking:
 
     def _takes_turns_with_copies(self, role: _Role, restart: projection.Restart, replicas: Sequence[_Role]) -> bool:
         """Predict what `servershell.workers.copy_turns` decides."""
-        copies = [one.name for one in replica_sets.copies_on_server(role, replicas)]
+        template = self._template_of(role)
+        alike = (one for one in replicas if self._template_of(one) == template)
+        copies = [one.name for one in replica_sets.copies_on_server(role, template, alike)]
         if len(copies) <= 1:
             return False
         before, after = (

@@ -24,6 +24,7 @@ GIVE_UP = "1h"
 """The default of `restart_when.give_up`."""
 _PROCESS = "process"
 
+TurnGroup = tuple[str, ...]
 Key = tuple[str, str]
 """The name of a replica set, and the site within which its replicas are counted. An empty site means that they
 are counted across the whole system.
@@ -55,21 +56,32 @@ def others_at_site(
 
 
 def copy_stem(role: expansion.PlacedRole) -> str:
-    """Return the name of a numbered copy without its number, or an empty string if the role is no copy that could take
-    turns with others on its server.
+    """Return the name of a numbered copy without its number, or an empty string if the role is no numbered copy of a
+    program without standbys.
     """
     stem, _, number = role.name.rpartition("-")
     return stem if number.isdecimal() and role.type == _PROCESS and not role.lease else ""
 
 
-def copies_on_server(
-    role: expansion.PlacedRole, replicas: Iterable[expansion.PlacedRole]
-) -> list[expansion.PlacedRole]:
-    """Return those of a role's `replicas` that are its numbered copies on the same server, including the
-    role itself.
+def turn_group(role: expansion.PlacedRole, template: str) -> TurnGroup | None:
+    """Return what a role has in common with the roles that take turns with it on its server, or None if it takes none.
+
+    Roles that start after different roles, or refer to different ones, are no copies of each other. One of them may
+    need the other's new version in order to start.
     """
-    stem = copy_stem(role)
-    return [one for one in replicas if stem and one.server == role.server and copy_stem(one) == stem]
+    if stem := copy_stem(role):
+        return template, stem
+    if role.type != _PROCESS or role.lease or not (template or role.group):
+        return None
+    return template or f"group {role.group}", "", str(role.params.get("start_after") or ""), *sorted(role.references)
+
+
+def copies_on_server(
+    role: expansion.PlacedRole, template: str, replicas: Iterable[expansion.PlacedRole]
+) -> list[expansion.PlacedRole]:
+    """Return those of a role's `replicas` that take turns with it on its server, including the role itself."""
+    group = turn_group(role, template)
+    return [one for one in replicas if group and one.server == role.server and turn_group(one, template) == group]
 
 
 def shares_worker(expanded: expansion.Expanded, role: expansion.PlacedRole) -> bool:

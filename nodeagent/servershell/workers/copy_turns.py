@@ -1,4 +1,4 @@
-"""Lets the numbered copies of a role on one server take turns, so that `keep` of them stay up. The module is pure.
+"""Lets the copies of a program on one server take turns, so that `keep` of them stay up. The module is pure.
 
 The server switches to a revision as a whole. A copy whose turn has not come keeps the revision that it was last given,
 and the server's ack does not report the new revision as ready until the last copy runs it. A copy that is down never
@@ -15,8 +15,8 @@ from tiercast_core.document import replica_sets, topology
 from tiercast_core.propagation import mirror
 from tiercast_core.propagation.protocol import messages
 
-_Key = tuple[str, str, str]
-"""The application, the template and the name without its number."""
+_Key = tuple[str, replica_sets.TurnGroup]
+"""The application, and what the copies have in common."""
 
 
 class _Given(msgspec.Struct, frozen=True):
@@ -52,7 +52,7 @@ class CopyTurns:
                 groups.setdefault(key, []).append(item)
         copies = {item.name for group in groups.values() for item in group}
         self._given = {name: given for name, given in self._given.items() if name in copies}
-        for (application, _, _), group in groups.items():
+        for (application, _), group in groups.items():
             if application in contents:
                 self._advance_group(group, contents[application], self._keep_of(application))
 
@@ -60,8 +60,8 @@ class CopyTurns:
         if item.planned is None or len(item.planned.roles) != 1:
             return None
         role = item.planned.roles[0]
-        stem = replica_sets.copy_stem(role)
-        return (item.application, self._template_of(role.name), stem) if stem else None
+        group = replica_sets.turn_group(role, self._template_of(role.name))
+        return None if group is None else (item.application, group)
 
     def _advance_group(self, group: Sequence[node.Node], content: mirror.Content, keep: int) -> None:
         serving = {item.name for item in group if self._is_serving(item)}

@@ -60,7 +60,7 @@ def warn_copies_sharing_worker(scope: rule_input.Scope, collector: findings.Find
         if name in seen or not section.keep:
             continue
         replicas = (one for one in expanded.by_server[role.server] if replica_sets.name_of(expanded, one) == name)
-        copies = replica_sets.copies_on_server(role, replicas)
+        copies = replica_sets.copies_on_server(role, name, replicas)
         is_shared = len(copies) > 1 and all(replica_sets.shares_worker(expanded, one) for one in copies)
         if is_shared and not any(replica_sets.others_at_site(expanded, role.server, name)):
             seen.add(name)

@@ -13,7 +13,8 @@ from tiercast_core.propagation.protocol import events, messages, objects
 COPIES = ("shop-1", "shop-2", "shop-3")
 
 
-def document(shop, *, first_port=9000, note=""):
+def document(shop, *, first_port=9000, note="", copies=COPIES, last=None):
+    """`last` has further parameters for the last copy."""
     plain = {
         "schema": "tiercast/1",
         "general": {"master_domain": "acme"},
@@ -21,10 +22,11 @@ def document(shop, *, first_port=9000, note=""):
         "servers": {"n1": {"interfaces": {"lan": "10.2.0.11"}}},
         "templates": {"shop": {"type": "process", "params": {"command": ["shop", shop]}}},
         "roles": {
-            name: {"like": "shop", "params": {"ready": {"tcp": port}}} for port, name in enumerate(COPIES, first_port)
+            name: {"like": "shop", "params": {"ready": {"tcp": port}}} for port, name in enumerate(copies, first_port)
         },
-        "structure": {"north": {"n1": list(COPIES)}},
+        "structure": {"north": {"n1": list(copies)}},
     }
+    plain["roles"][copies[-1]]["params"] |= last or {}
     return model.canonical(msgspec.convert(plain, model.Document))
 
 
@@ -36,9 +38,10 @@ def with_keep(revision, keep):
 class Server(application_server.Server):
     """A copy with another version than 1 stays down until the test calls `finish`."""
 
-    def __init__(self):
+    def __init__(self, copies=COPIES, last=None):
+        self.copies = copies
         self.configured, self.starting = collections.defaultdict(str), {}
-        super().__init__(document("1"))
+        super().__init__(document("1", copies=copies, last=last))
         self.wait()
 
     def _from_worker(self, link, outputs):
@@ -65,7 +68,7 @@ class Server(application_server.Server):
 
     @property
     def versions(self):
-        return " ".join(self.configured[name] for name in COPIES)
+        return " ".join(self.configured[name] for name in self.copies)
 
 
 def test_each_copy_waits_until_the_one_before_it_is_ready():
@@ -87,6 +90,24 @@ def test_as_many_copies_restart_together_as_keep_and_their_ports_allow(keep, fir
     server.receive(2, document("2", first_port=first_port), with_keep(2, keep))
     server.wait(10)
     assert server.versions == versions
+
+
+def test_replicas_with_names_of_their_own_take_turns_too():
+    named = "blue", "green"
+    server = Server(named)
+    server.receive(2, document("2", copies=named), with_keep(2, 1))
+    server.wait(10)
+    assert server.versions == "2 1"
+    server.finish("blue")
+    assert server.versions == "2 2"
+
+
+def test_a_role_that_starts_after_another_one_of_its_template_is_no_copy_of_it():
+    named, last = ("api", "mailer"), {"start_after": ["api"]}
+    server = Server(named, last)
+    server.receive(2, document("2", copies=named, last=last), with_keep(2, 1))
+    server.wait(10)
+    assert server.versions == "2 2"
 
 
 def test_an_unrelated_revision_does_not_end_the_turns_and_an_undo_leaves_the_waiting_copy_alone():
