@@ -170,7 +170,7 @@ async def running_mic(active: model.Document) -> AsyncIterator[Stand]:
     issuer = authority.create_authority(CLUSTER, CLOCK.wall())
     token = tokens.new_token(RANDOM)
     first = bootstrap.create_signed_seed(issuer, bootstrap.FirstServer(FIRST, C1), active, token, CLOCK.wall())
-    deps = context.Dependencies(CLUSTER, FIRST, C1, issuer, role_types.load, CLOCK, RANDOM)
+    deps = context.Dependencies(CLUSTER, FIRST, C1, issuer, role_types.load, CLOCK, RANDOM, is_quick=True)
     remembered = startup.LocalState(high_water_mark.HighWater(Disk()), first, None)
     opened = await startup.open_mic(deps, memory_store.MemoryStore(CLOCK), remembered)
     opened.attach(_discard)

@@ -104,6 +104,7 @@ async def opened(participants: roster.Roster, directory: pathlib.Path) -> Reques
         role_types.load,
         drivers.CLOCK,
         drivers.RANDOM,
+        is_quick=True,
     )
     store = await raft.open_store(
         directory / "store",

@@ -78,7 +78,9 @@ class Dependencies(msgspec.Struct, frozen=True):
     is_isolated: bool = False
     """Whether the system is an isolated copy of a backup, whose document must not change."""
     is_quick: bool = False
-    """Whether a staged change of settings has neither a stage time nor a probation by default, as in development."""
+    """Whether changes are not tried by default, as in development. A staged change of settings then has neither a stage
+    time nor a probation, and a release has no default stages.
+    """
 
 
 COORDINATOR = "MIC"

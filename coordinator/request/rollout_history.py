@@ -292,13 +292,13 @@ def _is_unfit(ctx: context.RequestContext, rollout: state_records.Rollout | None
 
 
 def track_of_stopped_release(ctx: context.RequestContext) -> str | None:
-    """Return the track of the last change if that is a staged release which has stopped after a failure, and otherwise
-    None. A rollback then withdraws the release, and keeps the active revision.
+    """Return the track of the last change if that is a staged release which is on trial or has stopped after a failure,
+    and otherwise None. A rollback then withdraws the release, and keeps the active revision.
     """
     state = ctx.root.state
     staged = {name: latest.staged for name, latest in state.tracks.items() if latest.staged is not None}
     for name, record in sorted(staged.items(), key=lambda item: item[1].first_version, reverse=True)[:1]:
-        if record.has_stopped and record.first_version > state.last_change:
+        if record.yields_to_rollback and record.first_version > state.last_change:
             return name
     return None
 

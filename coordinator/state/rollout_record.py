@@ -94,6 +94,8 @@ class Policy(msgspec.Struct, frozen=True, array_like=True):
     """The origin of each setting, by its name in the `rollout` section."""
     is_of_team: bool = False
     """Whether a team's token has started the release, which therefore hurries no change of the platform."""
+    is_trial: bool = False
+    """Whether the release has the defaults of a change for which nobody has chosen stages; see `planning.trials`."""
 
     @property
     def has_replaced(self) -> bool:
@@ -102,7 +104,7 @@ class Policy(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def is_plain(self) -> bool:
-        return not (self.stages or self.window or self.confirm_s or self.auto_revert)
+        return not (self.stages or self.window or self.confirm_s or self.auto_revert or self.is_trial)
 
 
 class Step(msgspec.Struct, frozen=True, array_like=True):
@@ -254,6 +256,16 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
         return self.state is State.STOPPED and not self.is_system_wide
 
     @property
+    def is_on_trial(self) -> bool:
+        """Whether the release is going through the default stages, so that the next release may replace it."""
+        return self.state is State.RUNNING and self.policy.is_trial
+
+    @property
+    def yields_to_rollback(self) -> bool:
+        """Whether a plain rollback withdraws the release while it is staged."""
+        return self.has_stopped or self.is_on_trial
+
+    @property
     def current(self) -> Step | None:
         return self.steps[self.step] if self.step < len(self.steps) else None
 
@@ -312,7 +324,7 @@ class Record(msgspec.Struct, frozen=True, array_like=True):
         """Whether a new change may replace this rollout. For that, the rollout's revision must already be active,
         and the servers must only be waiting for their maintenance windows.
         """
-        is_guarded = self.policy.auto_revert or self.awaits_confirmation or self.migration is not None
+        is_guarded = (self.policy.auto_revert and not self.policy.is_trial) or self.is_system_wide
         return self.state is State.RUNNING and self.activated and not (is_guarded or self.restarts_together)
 
     @property

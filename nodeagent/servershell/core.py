@@ -214,7 +214,8 @@ class Shell:
             outputs += self._handle_connection_event(event, now)
             if not outputs and self._is_child_heartbeat(event):
                 return ()  # many arrive each second, and neither the ack nor a node depends on them
-        if self.revisions.is_due(now):
+        has_contact_changed = self.revisions.check_trials(self.admission, self.subscriber.freshness, now)
+        if self.revisions.is_due(now) or has_contact_changed:
             outputs += self._on_content_changed(now)
         if sum(one.deferral.take_due_clock_reading(now) for one in self.revisions.by_name.values()):
             outputs.append(events.ReadClock())
@@ -402,7 +403,9 @@ class Shell:
         self.workers.trust = self.content.trust.raw
         own = self.admission
         timer_starts = self.revisions.choose(own, now)
-        outputs: list[Output] = [*self._save_running_revision(), events.ContentChanged()]
+        trial = self.revisions.take_new_trial(own)
+        outputs: list[Output] = [] if trial is None else [events.UnconfirmedStarted(trial)]
+        outputs += [*self._save_running_revision(), events.ContentChanged()]
         outputs += [events.UnconfirmedStarted(self.content.version)] if timer_starts else []
         expanded = self.expanded
         self._plan_workers(own)
@@ -445,7 +448,7 @@ class Shell:
             case events.WakeDormantWorker(name):
                 self.nodes[name].dormancy.end()
                 return list(self._send_ack_if_changed())
-            case events.StopNodes() if self.owes_goodbye():
+            case events.StopNodes() if self.revisions.announce_shutdown(self.admission) or self.owes_goodbye():
                 return [events.SayGoodbye()]
             case events.StopNodes():
                 self.workers.stop()

@@ -105,6 +105,8 @@ def _with_notes(
         if code in {messages.ARTIFACT_PENDING, role_contract.SECRET_MISSING}:
             revert_reason += f"; the unconfirmed version still runs: {detail}"
         code, detail = messages.REVERTED, revert_reason[: limits.DETAIL_CHARACTERS]
+    elif revision.rescue.is_shutting_down and verdict.outcome is messages.Outcome.OK:
+        code, detail = messages.SHUTTING_DOWN, "the server has been told to stop"
     elif not (server.refused or revision.refused) and (wait := revision.status_note)[0]:
         code, detail = wait[0], "; ".join(filter(None, (detail, wait[1])))[: limits.DETAIL_CHARACTERS]
     if code not in messages.DEFERRING:

@@ -38,7 +38,7 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
     stages: tuple[str, ...] = ()
     """The stages of a staged rollout. Each stage is a number of servers such as `1`, a percentage such as `10%`,
     `site:NAME`, `server:NAME`, `label:KEY=VALUE` or `rest`. Without `rest`, the rollout pauses after the last
-    stage, before it reaches the remaining servers.
+    stage, before it reaches the remaining servers. The single stage `none` omits the default stages.
     """
     stage_s: float | None = None
     """How long the servers of a stage must stay healthy before the next stage starts. The default is the
@@ -78,9 +78,18 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
     """Accept the change although it affects frozen sites. Those sites start the change when their freeze ends."""
 
     @property
+    def has_no_stages(self) -> bool:
+        return self.stages == ("none",)
+
+    @property
+    def has_own_stages(self) -> bool:
+        """Return whether the caller explicitly asked for stages."""
+        return bool(self.stages) and not (self.stages_default or self.has_no_stages)
+
+    @property
     def is_given(self) -> bool:
         """Return whether the caller explicitly asked for stages, a maintenance window or a confirmation."""
-        return bool((self.stages and not self.stages_default) or self.by or self.window or self.confirm_s)
+        return bool(self.has_own_stages or self.by or self.window or self.confirm_s)
 
 
 def with_options(

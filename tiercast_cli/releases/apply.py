@@ -64,9 +64,10 @@ def apply(source: tuple[str, ...], draft: str, **given: Any) -> int:  # noqa: AN
     wrote. If the planned changes cannot be made exactly, nothing is changed. ID is a draft (d-7f3a) or an earlier
     revision (42).
 
-    By default, the change starts as scheduled, in the stages and the maintenance windows of the document. To skip
-    only the windows, run `tiercast rollout resume --now` afterwards. Use --urgent to start it now, only where it
-    applies, or --now to start it now at every site, without stages and with the same applications' waiting changes.
+    By default, one site tries the change first, and a failure reverts it. The document can set other stages, and
+    maintenance windows. To skip only the windows, run `tiercast rollout resume --now` afterwards. Use --urgent to start
+    it now, only where it applies, or --now to start it now at every site, without stages and with the same
+    applications' waiting changes.
     """
     console = session.current()
     modes = {mode: bool(given.pop(mode)) for mode in ("prepare", "prepared", "withdrawn")}

@@ -18,7 +18,8 @@ _FLAGS: dict[str, tuple[str, dict[str, Any]]] = {
     "by": ("--by", {"type": click.Choice(["server", "site"]),
            "help": "Choose whether servers join a stage individually or as whole sites [default: server]."}),
     "stage_s": ("--stage-time", {"type": options.Duration(),
-                "help": "Set how long a stage must stay healthy before the next one starts [default: 30s]."}),
+                "help": "Set how long a stage must stay healthy before the next one starts [default: 30s, or 60s if "
+                "a program restarts in the default stages]."}),
     "keep": ("--keep", {"type": click.IntRange(min=0), "metavar": "N",
              "help": "Keep N replicas of each template up while the others restart [default: 1]."}),
     "keep_per": ("--keep-per", {"type": click.Choice(["system", "site"]),
@@ -62,7 +63,8 @@ given = options.combine(
     option("urgent"),
     option("at_once"),
     click.option("--stages", default="", metavar="1,10%,rest", envvar=VARIABLE,
-                 help=f"Roll out in stages, and stop at the first failure ({VARIABLE}). {_STAGE_HELP}"),
+                 help=f"Roll out in these stages, and stop at the first failure ({VARIABLE}). {_STAGE_HELP} "
+                 "By default, one site tries the change, and a failure reverts it; `none` omits the stages."),
     _shared,
     replace,
 )

@@ -308,7 +308,13 @@ class Rollout(Struct, frozen=True):
             "Separate several periods with commas."
         ),
     ] = ""
-    auto_revert: Annotated[bool, describe("Whether a change is reverted automatically if a server fails.")] = False
+    auto_revert: Annotated[
+        bool,
+        describe(
+            "Whether a change is reverted automatically if a server fails. A change with the default stages is "
+            "reverted unless you write `false`."
+        ),
+    ] = False
     replace: Annotated[
         bool,
         describe("Whether a new release replaces the rollout of an earlier one, instead of being rejected."),

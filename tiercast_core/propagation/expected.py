@@ -66,13 +66,13 @@ class ExpectedRevisions:
 
     def has_reverted(self, ack: messages.AckState | None) -> bool:
         """Return whether the ack comes from a server that has reverted to the previous revision because the new
-        revision was not confirmed in time.
+        revision was not confirmed in time, or from a pilot that has left its trial.
         """
         target = self._target
         if ack is None or target is None or ack.code != messages.REVERTED:
             return False
         if (unconfirmed := target.unconfirmed) is None:
-            return False
+            return any(one.early is not None and one.early.is_on_trial for one in self._views)
         if any(one.waiting.revision == ack.version.revision for one in target.returns):
             return True
         return (ack.version.revision, ack.digest) == (

@@ -63,7 +63,7 @@ async def propose(
     change_plan = await planning.plan(ctx, document, caller.entry, restored=restored, is_repair=change.repairs_now)
     rule_warnings = frozenset(change_plan.warnings)
     stopped_renames = await _stopped_renames(ctx, course, change_plan)
-    change_plan, overwritten = await _add_overwrite_warnings(ctx, caller, change, document, change_plan)
+    change_plan, overwritten = await _add_overwrite_warnings(ctx, caller, change, course, change_plan)
     change_plan = await _add_context_warnings(ctx, change, course, change_plan, stopped_renames)
     change_plan = await _add_key_warnings(ctx, caller, change.kind, document, change_plan)
     passes = course.passes or overtaking.overtakes_applications(ctx, change, document, change_plan.difference)
@@ -84,7 +84,7 @@ async def propose(
         is_of_team=caller.team is not None,
         overruled_teams=await policy_inputs.overruled_teams(ctx, change, document, change_plan.difference),
     )
-    resolved, change_plan = _resolve_policy(ctx, change, (requested, document), change_plan, facts)
+    resolved, change_plan = await _resolve_policy(ctx, change, (requested, document), change_plan, facts)
     return request.Proposal(
         request=change,
         caller=caller,
@@ -149,7 +149,7 @@ async def _choose_course(
     if change.withdraws_release:
         return _Course(requested, replaces=True)
     if overtaking.bypasses_running_rollout(ctx.state.latest_rollout.in_progress, change):
-        if await precedence.hurries_staged_pin(ctx, change, requested):
+        if await precedence.hurries_staged_release(ctx, change, requested):
             return _Course(requested, replaces=True)
         try:
             course = await _merge_with_running(ctx, change, requested, passes=True)
@@ -170,7 +170,7 @@ async def _choose_course(
     return await _merge_with_running(ctx, change, requested, passes=False)
 
 
-def _resolve_policy(
+async def _resolve_policy(
     ctx: context.RequestContext,
     change: request.ChangeRequest,
     documents: tuple[document_source.Prepared, document_source.Prepared],
@@ -181,6 +181,8 @@ def _resolve_policy(
     document and the one to activate.
     """
     requested, document = documents
+    trial = await policy_inputs.trial_for_change(ctx, change, requested, change_plan)
+    facts = msgspec.structs.replace(facts, trial=trial)
     kind = Kind.SOURCE if requested.has_new_source and not change.prepare_only else change.kind
     settings, contradictions = policy_inputs.settings_of_change(ctx, change, requested.document, change_plan.difference)
     resolved = policy.resolve(kind, change.options, settings, facts)
@@ -222,13 +224,15 @@ async def _add_overwrite_warnings(
     ctx: context.RequestContext,
     caller: context.Caller,
     change: request.ChangeRequest,
-    document: document_source.Prepared,
+    course: _Course,
     plan: transition.Plan,
 ) -> tuple[transition.Plan, tuple[base.Overwrite, ...]]:
     """Add the warnings about the earlier work that a change undoes or replaces, and return that of other accounts."""
+    document = course.document
+    ended = await overwrites.ended_trial(ctx, caller, document) if course.replaces else ()
     is_changed, named = plan.verdict != "unchanged", change.source.revision
     if not (is_changed or (document.has_new_source and not change.prepare_only)):
-        return plan, ()
+        return plan, ended
     goes_back = change.is_rollback or (named and not rollout_history.was_never_active(ctx, named))
     changes = {} if goes_back else (await undone.find(ctx, document, plan.difference)).sentences
     found = overwrites.find(ctx, caller, change, changes)
@@ -236,7 +240,7 @@ async def _add_overwrite_warnings(
         *(transition.RuleWarning(undone.RULE, one) for one in changes.values()),
         *overwrites.prepared_warnings(found),
     )
-    return msgspec.structs.replace(plan, warnings=(*plan.warnings, *warnings)), found
+    return msgspec.structs.replace(plan, warnings=(*plan.warnings, *warnings)), (*found, *ended)
 
 
 async def _add_context_warnings(

@@ -29,6 +29,7 @@ from nodeagent.servershell.restarts import (
     joining,
     owed_changes,
     planning,
+    rescue,
     revert_timer,
     rotation,
     site_documents,
@@ -54,6 +55,9 @@ class RevisionTracker:
     after an auto-revert, or before a maintenance window.
     """
 
+    _left_trial = ""
+    """Why the server has left the revision of which it is a pilot, if it has."""
+
     def __init__(
         self,
         server: names.ServerId,
@@ -70,7 +74,7 @@ class RevisionTracker:
         self._floor = floor
         self._server = server
         self._verifier = accepted
-        self.revert_timer = revert_timer.RevertTimer(accepted.content.target)
+        self.revert_timer, self.rescue = revert_timer.RevertTimer(accepted.content.target), rescue.Rescue()
         self.deferral = deferral.PendingRestart()
         self.data_guard = data_guard.Guard(accepted.bodies.get, self.documents, application)
         self._conflict: _Conflict | None = None
@@ -112,7 +116,7 @@ class RevisionTracker:
     def tracker_for_application(self, application: str) -> RevisionTracker:
         """Return a tracker for another application, which shares what concerns the whole server."""
         other = RevisionTracker(self._server, self._verifier, self._floor, application, self.documents)
-        other.revert_timer = self.revert_timer
+        other.revert_timer, other.rescue = self.revert_timer, self.rescue
         other.stock = self.stock
         other.data_guard.records = self.data_guard.records
         return other
@@ -159,6 +163,17 @@ class RevisionTracker:
         """
         target = self._verifier.content.target
         self.revert_timer.resume(None if target is None else target.content, began, machine)
+        self.rescue.resume(began, machine)
+
+    def trial(self, own: objects.Admission | None) -> names.Version | None:
+        """Return the trial of which this server is a pilot for the application; see `rescue`."""
+        target = self._verifier.content.target
+        return None if target is None else rescue.trial_of(self.view(target.content), own)
+
+    @property
+    def runs_prepared(self) -> bool:
+        target = self.content.target
+        return target is not None and self.content.runs is not None and self.content.runs == target.content.prepared
 
     def restore(self, kept: effective.KeptRevision, stored_body: Callable[[names.Digest], bytes | None]) -> None:
         """Restore the running revision after a restart of the server agent, so that a newer revision still waits
@@ -253,6 +268,7 @@ class RevisionTracker:
         if self._must_look_up(own, wanted):
             self.content = msgspec.structs.replace(accepted, target=None, record=None, runs=None)
             return None
+        self._left_trial = self.rescue.reason_for_leaving(self.trial(own))
         self.lacks_to_revert = self._missing_for_revert(own, wanted)
         if self._conflict is not None and now >= self._conflict.since + data_guard.PATIENCE_S:
             self._conflict = None
@@ -286,7 +302,8 @@ class RevisionTracker:
         is_renumbered = is_divided and waiting is not None and before == self._change
         if is_renumbered and waiting and self.opened == (wanted.version.generation, waiting.revision):
             self.opened = wanted.version.generation, wanted.version.revision
-        schedule = None if self.lacks_to_revert else self._schedule(own, wanted, follows_call=follows_call)
+        has_no_schedule = self.lacks_to_revert or (self._left_trial and self.runs_prepared)
+        schedule = None if has_no_schedule else self._schedule(own, wanted, follows_call=follows_call)
         if is_renumbered and schedule is not None:
             self.deferral.renumber(schedule)
         self.deferral.set_schedule(schedule, now)
@@ -410,6 +427,8 @@ class RevisionTracker:
         content = self._verifier.content
         target = None if content.target is None else self.view(content.target.content)
         if target is None or (target.early is None and target.unconfirmed is None):
+            return content
+        if self.rescue.avoids(self.trial(own)):
             return content
         site = names.SiteName("") if own is None else own.site
         pointer = effective.running_revision(target, self._server, site, expired=self.revert_timer.expired)
@@ -564,9 +583,11 @@ class RevisionTracker:
 
     @property
     def revert_message(self) -> str:
-        """A message that explains why the server has reverted an unconfirmed revision, or an empty string if the
-        server has not reverted one.
+        """A message that explains why the server has reverted an unconfirmed revision or left a trial, or an empty
+        string if it has done neither.
         """
+        if self._left_trial:
+            return f"{self._left_trial} while it tried the change, so it has returned to the earlier revision"
         target = self.content.target
         unconfirmed = None if target is None else target.content.unconfirmed
         if target is None or unconfirmed is None or not self.revert_timer.expired:

@@ -17,7 +17,7 @@ from nodeagent.servershell.restarts import calls, conflicts, running, site_docum
 from tiercast_core import names
 from tiercast_core.document import applications, expansion, topology
 from tiercast_core.propagation import mirror
-from tiercast_core.propagation.child import object_verifier
+from tiercast_core.propagation.child import freshness, object_verifier
 from tiercast_core.propagation.failover import departures, records
 from tiercast_core.propagation.protocol import by_application, effective, objects
 
@@ -60,13 +60,36 @@ class RevisionTrackers:
     @property
     def deadlines(self) -> list[float]:
         waits = (part for one in self.by_name.values() for part in (one.deferral, one.data_guard))
-        return [part.deadline for part in (self.default.revert_timer, *waits) if part.deadline is not None]
+        timers = self.default.revert_timer, self.default.rescue
+        return [part.deadline for part in (*timers, *waits) if part.deadline is not None]
 
     def is_due(self, now: float) -> bool:
         """Return whether a timer has expired, so that the caller must call `choose`."""
         return self.default.revert_timer.poll_expired(now) or any(
             one.data_guard.is_due(now) for one in self.by_name.values()
         )
+
+    def check_trials(self, own: objects.Admission | None, contact: freshness.StalenessTracker, now: float) -> bool:
+        """Return whether a pilot has lost or regained contact with the coordinator, so that the caller must call
+        `choose`.
+        """
+        trials = [trial for one in self.by_name.values() if (trial := one.trial(own))]
+        return self.default.rescue.check_contact(trials, self._started_trials(own) if trials else (), contact, now)
+
+    def announce_shutdown(self, own: objects.Admission | None) -> bool:
+        """Let a pilot's ack say that the server stops. Return whether that ack has yet to reach the coordinator."""
+        rescue = self.default.rescue
+        if rescue.is_shutting_down:
+            return False
+        rescue.is_shutting_down = any(one.trial(own) for one in self.by_name.values())
+        return rescue.is_shutting_down
+
+    def take_new_trial(self, own: objects.Admission | None) -> names.Version | None:
+        """See `Rescue.take_new_trial`."""
+        return self.default.rescue.take_new_trial(self._started_trials(own))
+
+    def _started_trials(self, own: objects.Admission | None) -> list[names.Version]:
+        return [trial for one in self.by_name.values() if one.runs_prepared and (trial := one.trial(own))]
 
     def tracker_for(self, application: str) -> running.RevisionTracker:
         """Return the tracker of an application, or that of `default` if the application is unknown."""

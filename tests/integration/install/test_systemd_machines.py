@@ -99,7 +99,8 @@ def test_a_branch_starts_its_program_after_a_power_cut_and_after_a_reboot(machin
 def test_the_head_office_needs_no_python3_and_keeps_its_revision_in_a_power_cut(machines):
     head_office, _ = machines
     head_office.run(
-        "sed -i 's/user: nobody/user: nobody, limits: {memory: 512M}/' system.yaml; tiercast apply system.yaml --yes"
+        "sed -i 's/user: nobody/user: nobody, limits: {memory: 512M}/' system.yaml; "
+        "tiercast apply system.yaml --yes --urgent"
     )
     assert re.search(r"memory: +at most 512M for .*(cgroup|RLIMIT_DATA)", head_office.run("tiercast describe shop"))
     head_office.cut_power()

@@ -19,6 +19,8 @@ START_DELAYS = "start delays"
 """The key of `world.notes` that holds, by server, the least time that its shop needs to start."""
 FAILURES = "failures"
 """The key of `world.notes` that says, by version, how a broken shop fails if it does not exit at once."""
+ON_SHOP_START = "on shop start"
+"""The key of `world.notes` that holds a function, which gets the process of each shop that starts."""
 
 
 def install(world):
@@ -104,6 +106,7 @@ def listen(process, port):
 
 def _shop(world, process, _command):
     run = begin(world, process)
+    world.notes.get(ON_SHOP_START, lambda _process: None)(process)
     if failure := world.notes.get(FAILURES, {}).get(run.settings["version"]):
         if failure == "crashes":
             KERNEL.after(0.2, listen, process, run.port, process=process)

@@ -55,6 +55,10 @@ class Chain(msgspec.Struct, frozen=True):
     """
     grants: int = 0
     """Whether the signs have a grant while they are declared, and their team has its own token."""
+    trials: int = 0
+    """Whether a release without stages gets the default ones. Otherwise, it reaches all servers together, as on a
+    development server.
+    """
 
 
 def draw(number):

@@ -10,6 +10,7 @@ import shlex
 import msgspec
 import yaml
 
+from coordinator.releases.rollout.planning import trials
 from tests.simulation.chain import database, document, naming, programs, promises, records, registry, servers
 from tests.simulation.chain.promises import applications, forecasts
 from tests.simulation.linux import kernel, standard_library
@@ -81,6 +82,7 @@ class World:
         self._chores = []
         NETWORK.machines.append(self.desk)
         programs.install(self)
+        trials.is_enabled = lambda _ctx: bool(chain.trials)
 
     # --- commands -------------------------------------------------------------------------------------------------
 

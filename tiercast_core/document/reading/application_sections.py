@@ -56,6 +56,16 @@ def replaces_releases(files: _Files, names: Collection[str]) -> bool:
     return all(settings.get(name, settings.get("", False)) for name in names or ("",))
 
 
+def declines_revert(files: _Files, names: Collection[str]) -> bool:
+    """Return whether `rollout.auto_revert` is written as false for one of these applications or, if there are none, for
+    the document.
+    """
+    if not any("auto_revert" in text for _, text in files):  # reading a large source takes seconds
+        return False
+    settings = section_index.build(tuple(files)).revert_settings
+    return not all(settings.get(name, settings.get("", True)) for name in names or ("",))
+
+
 def changed_applications(one: _Files, other: _Files) -> frozenset[str]:
     """Return the applications whose sections differ in content, and `default` if anything else differs in content."""
     old, new = section_index.build(tuple(one)), section_index.build(tuple(other))

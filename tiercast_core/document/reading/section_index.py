@@ -67,6 +67,8 @@ class Index(msgspec.Struct, frozen=True):
     """The plain data under the key `grants`."""
     replace_settings: Mapping[str, bool] = {}
     """The `rollout.replace` of each application that sets it. The document's own setting has the empty name."""
+    revert_settings: Mapping[str, bool] = {}
+    """The same for `rollout.auto_revert`. A compiled document does not show whether `false` was written."""
 
     def piece_of(self, name: str) -> YamlDocumentEntry | None:
         return next((piece for piece in self.pieces if name in piece.sections), None)
@@ -126,13 +128,14 @@ def build(files: Files) -> Index:
     sections = {name: _digest(section) for name, section in (whole.pop(KEY, None) or {}).items()}
     rest = {key: value for key, value in whole.items() if value != {}}
     pieces = tuple(itertools.starmap(_piece, parsed))
-    return Index(pieces, sections, _digest(rest), plain.get("grants"), dict(_replace_settings(plain)))
+    switches = (dict(_rollout_switches(plain, key)) for key in ("replace", "auto_revert"))
+    return Index(pieces, sections, _digest(rest), plain.get("grants"), *switches)
 
 
-def _replace_settings(plain: Mapping[str, Any]) -> Iterator[tuple[str, bool]]:
+def _rollout_switches(plain: Mapping[str, Any], key: str) -> Iterator[tuple[str, bool]]:
     for name, section in (("", plain), *(plain.get(KEY) or {}).items()):
         rollout = section.get("rollout") if isinstance(section, Mapping) else None
-        if isinstance(rollout, Mapping) and isinstance(value := rollout.get("replace"), bool):
+        if isinstance(rollout, Mapping) and isinstance(value := rollout.get(key), bool):
             yield name, value
 
 

@@ -77,6 +77,8 @@ REVERTED = "reverted"
 """The ack code of a server that reverted to the previous revision because the active one was not confirmed in
 time.
 """
+SHUTTING_DOWN = "shutting_down"
+"""The ack code with which a pilot announces an orderly stop, so that its silence does not fail the release."""
 SITE_REVISION_UNKNOWN = "site_revision_unknown"
 """The ack code of a server that has started the wanted revision because it could not find out which revision its site
 runs."""

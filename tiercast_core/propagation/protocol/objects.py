@@ -64,6 +64,8 @@ class EarlyServers(msgspec.Struct, frozen=True, array_like=True):
     """
     keep: int = 1
     keep_per: str = ""
+    is_on_trial: bool = False
+    """Whether the selected servers are pilots, which return to the active revision if they are cut off or reboot."""
 
     @property
     def keep_on_recovery(self) -> MinReadyReplicas:

@@ -12,6 +12,7 @@ from coordinator.releases.rollout.planning import (
     returns,
     shared_holds,
     shared_windows,
+    strategy,
 )
 from coordinator.releases.rollout.rules import decide
 from coordinator.releases.rollout.tracks import request, write_back
@@ -300,6 +301,17 @@ def _with_skipped(txn: transaction.Transaction, record: Record, skip: decide.Ski
     return msgspec.structs.replace(record, skipped=(*record.skipped, *skip.servers), exempt=exempt)
 
 
+async def _move_on(
+    txn: transaction.Transaction, record: Record, decision: decide.Advance | decide.ReplacePilots
+) -> Record:
+    if isinstance(decision, decide.Advance):
+        record = rollout_record.advance_step(record)
+    else:
+        record = await strategy.with_other_pilots(txn.ctx, record, decision.servers)
+    engine.end_passed_trial(txn, record)
+    return record
+
+
 async def _apply_decision(
     txn: transaction.Transaction, record: Record, decision: decide.Decision, observed: decide.Observed
 ) -> Record:
@@ -317,8 +329,8 @@ async def _apply_decision(
         case decide.Activate():
             txn.caller, txn.request_digest = await _as_author(ctx, record), record.request_digest
             record = await engine.activate_prepared(txn, record)
-        case decide.Advance():
-            record = rollout_record.advance_step(record)
+        case decide.Advance() | decide.ReplacePilots():
+            record = await _move_on(txn, record, decision)
         case decide.Skip():
             record = _with_skipped(txn, record, decision)
         case decide.Stop(reason) | decide.Pause(reason):

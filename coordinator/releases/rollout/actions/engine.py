@@ -79,7 +79,9 @@ async def begin_migration_step(
 def release(txn: transaction.Transaction, record: Record, early: objects.EarlyServers) -> Record:
     """Tell more servers to run the prepared revision."""
     record, confirm_s = _start_confirmation(txn.ctx, record)
-    early = msgspec.structs.replace(early, keep=record.policy.keep, keep_per=record.policy.keep_per)
+    early = msgspec.structs.replace(
+        early, keep=record.policy.keep, keep_per=record.policy.keep_per, is_on_trial=_are_pilots_on_trial(record)
+    )
     txn.sign_new_target(early=early, unconfirmed=txn.unconfirmed(confirm_s, record.policy))
     if (changes := pending.drop_ended_waits(txn.ctx, txn.state)) != pending.changes_of(txn.ctx, txn.state):
         txn.change_restart_policy(pending=pending.encode_changes(changes, txn.state.document))
@@ -89,6 +91,17 @@ def release(txn: transaction.Transaction, record: Record, early: objects.EarlySe
         in_turn = objects.RestartConditions("", policy.keep, policy.keep_per, restarts.IMMEDIATE, forced=policy.forced)
         _add_pending(txn, objects.PendingChange(record.version.revision, in_turn), offline)
     return noted
+
+
+def _are_pilots_on_trial(record: Record) -> bool:
+    return record.policy.is_trial and record.policy.auto_revert and record.step == 0 < len(record.steps) - 1
+
+
+def end_passed_trial(txn: transaction.Transaction, record: Record) -> None:
+    """Once their stage has passed, tell the pilots to keep the revision even if they are cut off."""
+    early = txn.target.early
+    if early is not None and early.is_on_trial and not _are_pilots_on_trial(record):
+        txn.sign_new_target(early=msgspec.structs.replace(early, is_on_trial=False))
 
 
 def _add_pending(

@@ -161,6 +161,7 @@ class Observer:
                 _has_started(facts, record),
                 restart_policy is not None and restart_policy.is_queued(server),
                 _wait_code(ctx, server, facts.ack),
+                _absence(facts, actual.health, is_exposed=is_exposed),
             )
         earlier = tuple(sorted(attribution.already_failing))
         return msgspec.structs.replace(observed, servers=servers, replicas=counted, already_failing=earlier)
@@ -288,6 +289,14 @@ def _verdict(
             return faults.ServerVerdict(_Health.WAITING)
         return attribution.verdict(server, now)
     return faults.ServerVerdict(_HEALTH.get(facts.sync, _Health.UPDATING if facts.reachable else _Health.OFFLINE))
+
+
+def _absence(facts: convergence.Facts, health: decide.Health, *, is_exposed: bool) -> decide.Absence | None:
+    """Say how a server has gone offline, if the revision was sent to it before that."""
+    if facts.links or not is_exposed or health not in {_Health.LOST, _Health.OFFLINE}:
+        return None
+    is_announced = facts.ack is not None and facts.ack.code == messages.SHUTTING_DOWN
+    return decide.Absence.SHUT_DOWN if is_announced else decide.Absence.SILENT
 
 
 def _left_before_ready(facts: convergence.Facts, record: Record) -> bool:

@@ -6,12 +6,14 @@ import re
 from collections.abc import Iterable, Mapping
 
 from coordinator.auth import sso
+from coordinator.releases.revisions import document_source, plan
 from coordinator.releases.rollout.rules.policy import Kind
-from coordinator.releases.rollout.tracks import request
+from coordinator.releases.rollout.tracks import composition, request, scopes
 from coordinator.request import context
 from tiercast import errors
 from tiercast.api import base
 from tiercast.common import wording
+from tiercast_core.document import expansion
 from tiercast_core.document.changes import transition
 from tiercast_core.propagation.protocol import objects
 
@@ -35,6 +37,23 @@ def find(
         message = f"the prepared revision {prepared.revision} by {prepared.author}{suffix} would be replaced"
         found.append(base.Overwrite(prepared.author, message, is_prepared=True))
     return tuple(found)
+
+
+async def ended_trial(
+    ctx: context.RequestContext, caller: context.Caller, document: document_source.Prepared
+) -> tuple[base.Overwrite, ...]:
+    """Return the staged release of another account that a change replaces, if the change's document lacks a part of it
+    and the release yields only because it has the default stages.
+    """
+    record = ctx.state.latest_rollout.staged
+    if record is None or not record.is_on_trial or record.author == caller.name:
+        return ()
+    scope, staged = await scopes.of_revision(ctx, record.own_revision), await composition.staged_document(ctx, record)
+    old, new = [await plan.run_in_thread_if_large(one, expansion.expand, one.document) for one in (staged, document)]
+    if scope is not None and not scope.servers_losing_values(old, new):
+        return ()
+    suffix = f" ({record.message})" if record.message else ""
+    return (base.Overwrite(record.author, f"{record.name} by {record.author}{suffix} is on trial, and would be lost"),)
 
 
 def account_of(record: objects.Record) -> str:

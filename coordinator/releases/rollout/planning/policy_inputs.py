@@ -5,7 +5,7 @@ from collections.abc import Collection, Mapping
 import msgspec
 
 from coordinator.releases.revisions import active_grants, document_source, secret_pins
-from coordinator.releases.rollout.planning import owed_releases, strategy, windows
+from coordinator.releases.rollout.planning import owed_releases, strategy, trials, windows
 from coordinator.releases.rollout.rules import joint_settings, policy
 from coordinator.releases.rollout.tracks import composition, request, scopes
 from coordinator.request import context, tracks
@@ -51,9 +51,32 @@ async def overruled_teams(
     reverting = tuple(name for name in concerned if rollout_settings.of_application(document, name).auto_revert)
     if not reverting or not granted.issuperset(reverting):
         return ()
+    return () if await _is_of_one_section(ctx, change.applications or concerned, requested) else reverting
+
+
+async def trial_for_change(
+    ctx: context.RequestContext,
+    change: request.ChangeRequest,
+    requested: document_source.Prepared,
+    plan: transition.Plan,
+) -> policy.Trial | None:
+    """Return what a change needs of the default stages. The failure of a team's program reverts only a change of that
+    team's own section; see `overruled_teams`.
+    """
+    trial = await trials.needs_of_change(ctx, change, [(file.name, file.text) for file in requested.texts], plan)
+    if trial is None or not (granted := await active_grants.granted_applications(ctx)):
+        return trial
+    concerned = change.applications or tuple(sections_in_service(ctx, requested.document, plan.difference))
+    if granted.isdisjoint(concerned) or await _is_of_one_section(ctx, concerned, requested):
+        return trial
+    return msgspec.structs.replace(trial, may_revert=False)
+
+
+async def _is_of_one_section(
+    ctx: context.RequestContext, applications: Collection[str], requested: document_source.Prepared
+) -> bool:
     active = await secret_pins.active_document(ctx)
-    is_own = len(change.applications or concerned) == 1 and not await composition.changes_shared_part(active, requested)
-    return () if is_own else reverting
+    return len(applications) == 1 and not await composition.changes_shared_part(active, requested)
 
 
 def settings(document: model.Document, applications: Collection[str]) -> model.Document:

@@ -1,14 +1,15 @@
 """Computes the steps of a rollout from its options (the policy) and from the plan for one document."""
 
 import itertools
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 
 import msgspec
 
 from coordinator.releases.holds import freezes
 from coordinator.releases.revisions import document_source
-from coordinator.releases.rollout.planning import conditions, replicas, windows
+from coordinator.releases.rollout.planning import conditions, replicas, trials, windows
 from coordinator.releases.rollout.rules import cohorts
+from coordinator.releases.rollout.tracks import scopes
 from coordinator.request import context
 from coordinator.restarts import rotations
 from coordinator.state import failover, membership, records, rollout_record
@@ -72,8 +73,10 @@ def with_steps(
     if obstacle and is_strict:
         message = f"the change cannot be rolled out in stages: {obstacle}"
         raise windows.not_gradual_error(ctx, document.document, message, "apply the change without --stages")
-    layout = cohorts.StageLayout(() if obstacle else policy.stages, not is_strict, policy.by_site)
+    layout = cohorts.StageLayout(() if obstacle else policy.stages, not is_strict, policy.by_site, policy.is_trial)
     staged = _without_adopted(ctx, document, members)
+    if policy.is_trial:
+        staged = trials.describe_candidates(ctx, policy, document.document, difference, staged)
     (*canaries, rest), requested = _divide_into_stages(ctx, layout, staged, version, is_upgrade=is_upgrade)
     is_gradual = not obstacle and bool(canaries or policy.window or (policy.stages and not policy.lenient))
     preconditions = _preconditions(policy, is_gradual, needs_download) if members else ()
@@ -83,13 +86,9 @@ def with_steps(
     if requested and policy.stages[-1] != cohorts.REST:
         approved = (Precondition.APPROVAL, *preconditions)
         steps[requested] = msgspec.structs.replace(steps[requested], preconditions=approved)
-    last = steps.pop()
-    is_final = rollout_record.is_final_document_active(record, document.digest)
-    if not (policy.auto_revert or (is_gradual and not is_final)):
-        last = msgspec.structs.replace(last, healthy_s=0.0)  # the servers only need to become ready
+    steps = _with_times_of_trial(steps, staged, policy) if policy.is_trial else steps
     left_over = windows.servers_still_waiting(ctx) if policy.window else {}
-    if is_final and not (policy.auto_revert or left_over or Precondition.WINDOW in preconditions):
-        last = msgspec.structs.replace(last, on_failure=OnFailure.REPORT)
+    last = _as_last_step(record, steps.pop(), is_gradual=is_gradual, has_waiting_servers=bool(left_over))
     unlisted = sorted({*left_over, *(one.id for one in members)} - {one.id for one in staged})
     return msgspec.structs.replace(
         record,
@@ -99,6 +98,54 @@ def with_steps(
         promoted=windows.promoted_servers(ctx) if policy.window else (),
         restarts=left_over | (replicas.restarts(ctx, document, difference) if is_gradual else {}),
     )
+
+
+def _as_last_step(
+    record: Record, step: rollout_record.Step, *, is_gradual: bool, has_waiting_servers: bool
+) -> rollout_record.Step:
+    """Leave out the stage time and the reaction to a failure, unless the last step needs them."""
+    if record.policy.auto_revert or record.policy.is_trial:
+        return step
+    is_final = rollout_record.is_final_document_active(record, step.digest)
+    if is_final or not is_gradual:
+        step = msgspec.structs.replace(step, healthy_s=0.0)  # the servers only need to become ready
+    if is_final and not (has_waiting_servers or Precondition.WINDOW in step.preconditions):
+        step = msgspec.structs.replace(step, on_failure=OnFailure.REPORT)
+    return step
+
+
+def _with_times_of_trial(
+    steps: Sequence[rollout_record.Step], members: Sequence[cohorts.AffectedServer], policy: rollout_record.Policy
+) -> list[rollout_record.Step]:
+    """Let the servers after the pilots only become ready, unless they run a program that no pilot has tried."""
+    later_s = policy.healthy_s if cohorts.has_untried_program(members, steps[0].servers) else 0.0
+    return [steps[0], *(msgspec.structs.replace(step, healthy_s=later_s) for step in steps[1:])]
+
+
+async def with_other_pilots(ctx: context.RequestContext, record: Record, absent: Collection[names.ServerId]) -> Record:
+    """Return the record of a trial that no longer waits for the `absent` pilots, and in which other servers take their
+    place. If no other server is online, the trial continues with its next stage, which then has the full time.
+    """
+    scope = await scopes.of_revision(ctx, record.own_revision)
+    document, policy = await ctx.document(record.version.revision), record.policy
+    members = list[cohorts.AffectedServer]()
+    if scope is not None and document is not None:
+        members = _mark_frozen_offline(ctx, policy, affected_servers(ctx, document, scope.difference, policy))
+        members = trials.describe_candidates(ctx, policy, document, scope.difference, members)
+    first, *later = record.steps
+    waiting = {server for step in later for server in step.servers}
+    spare = [one for one in members if one.id in waiting]
+    pilots = cohorts.choose_pilots(spare, record.first_version)
+    later_s = policy.healthy_s if not pilots or cohorts.has_untried_program(spare, pilots) else 0.0
+    steps = (
+        msgspec.structs.replace(first, servers=(*first.servers, *pilots)),
+        *(
+            msgspec.structs.replace(one, servers=tuple(s for s in one.servers if s not in pilots), healthy_s=later_s)
+            for one in later
+        ),
+    )
+    record = msgspec.structs.replace(record, steps=steps, skipped=(*record.skipped, *absent))
+    return record if pilots else rollout_record.advance_step(record)
 
 
 def _preconditions(policy: rollout_record.Policy, is_gradual: bool, needs_download: bool) -> tuple[Precondition, ...]:

@@ -241,7 +241,7 @@ def fallback_warnings(
     failed program would fall back to its old port, while its callers keep the new one.
     """
     is_optional = rules.origins.get("auto_revert") is rollout_record.PolicyValueSource.DEFAULT
-    if rules.confirm_s or rules.kind or not is_optional:
+    if rules.confirm_s or rules.kind or rules.auto_revert or not is_optional:
         return
     ports = {one.role: references.port(one.placed.type, one.placed.params) for one in difference.roles if one.placed}
     if calls := {

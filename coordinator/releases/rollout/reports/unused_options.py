@@ -37,7 +37,7 @@ def _unused_flags(proposal: request.Proposal) -> Iterator[str]:
     for flag, given, used in (
         (
             "--stages",
-            None if options.stages_default else options.stages or None,
+            options.stages if options.has_own_stages else None,
             in_force and in_force.stages,
         ),
         ("--by", options.by or None, in_force and ("site" if in_force.by_site else "server")),

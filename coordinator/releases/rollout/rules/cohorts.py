@@ -8,6 +8,7 @@ stage.
 """
 
 import math
+from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 
 import msgspec
@@ -43,6 +44,12 @@ class AffectedServer(msgspec.Struct, frozen=True):
     """Whether the server shares a rotated secret, or a new address or port that one application calls in another, and
     enters its stage with all such servers of its site.
     """
+    programs: frozenset[str] = frozenset()
+    """The changed programs that run on the server. This field and the following ones are set only for a trial."""
+    is_failing: bool = False
+    """Whether one of those programs is failing before the change."""
+    opens_in_s: int = 0
+    """The time until the maintenance window of the server's site opens."""
 
 
 class StageLayout(msgspec.Struct, frozen=True):
@@ -52,6 +59,8 @@ class StageLayout(msgspec.Struct, frozen=True):
     lenient: bool = False
     """Whether a stage that adds no reachable server is omitted instead of causing an error."""
     by_site: bool = False
+    is_trial: bool = False
+    """Whether the first stage consists of the pilots that `choose_pilots` returns."""
 
 
 _Unit = tuple[AffectedServer, ...]
@@ -77,7 +86,7 @@ def assign_to_stages(
     for stage in layout.stages:
         if stage == REST:
             break
-        chosen = _matching(stage, units, remaining)
+        chosen = _pilots(units) if layout.is_trial and not cohorts else _matching(stage, units, remaining)
         text = stage
         if layout.lenient and chosen and not cohorts and not any(map(_is_online, chosen)):
             text, chosen = _substitute_canary(layout, units)
@@ -90,6 +99,47 @@ def assign_to_stages(
             raise _unusable_stage_error(stage, units, is_offline=bool(chosen) or ":" not in stage)
     rest = _standbys_first(remaining, len(remaining))
     return (*cohorts, records.Cohort(REST, tuple(member.id for unit in rest for member in unit)))
+
+
+def choose_pilots(members: Collection[AffectedServer], version: names.Version) -> tuple[names.ServerId, ...]:
+    """Return the servers that try a change first, or nothing if no server with a changed program is online."""
+    return tuple(member.id for unit in _pilots(_stage_units(members, version, by_site=False)) for member in unit)
+
+
+def _pilots(units: Sequence[_Unit]) -> list[_Unit]:
+    """Choose one server for each changed program of one site. A program that this site lacks gets a pilot too if it
+    runs at several other sites, unless that pilot's window opens later.
+
+    A failing replica proves little, so it goes first only if `keep` could make the healthy ones wait for it.
+    """
+    online = [unit for unit in _standbys_first(units, 0) if _is_online(unit) and _programs_of(unit)]
+    impaired = {unit[0].site for unit in online if _is_failing(unit)}
+    has_spare = sum(not _is_failing(unit) for unit in online) > 1
+    online.sort(key=lambda unit: (unit[0].opens_in_s, has_spare and unit[0].site in impaired, not _is_failing(unit)))
+    sites = Counter(name for name, _ in {(name, unit[0].site) for unit in online for name in _programs_of(unit)})
+    pilots, tried = list[_Unit](), set[str]()
+    for unit in sorted(online, key=lambda unit: unit[0].site != online[0][0].site):
+        first, new = online[0][0], _programs_of(unit) - tried
+        is_needed = unit[0].opens_in_s <= first.opens_in_s and any(sites[name] > 1 for name in new)
+        if new and (unit[0].site == first.site or is_needed):
+            pilots.append(unit)
+            tried |= new
+    return pilots
+
+
+def _programs_of(unit: _Unit) -> set[str]:
+    return {name for member in unit for name in member.programs}
+
+
+def _is_failing(unit: _Unit) -> bool:
+    return any(member.is_failing for member in unit)
+
+
+def has_untried_program(members: Iterable[AffectedServer], pilots: Collection[names.ServerId]) -> bool:
+    """Return whether a connected server runs a changed program that none of the pilots runs."""
+    online = [one for one in members if one.online]
+    tried = {name for one in online if one.id in pilots for name in one.programs}
+    return any(one.programs - tried for one in online)
 
 
 def _substitute_canary(layout: StageLayout, units: Sequence[_Unit]) -> tuple[str, Sequence[_Unit]]:

@@ -42,6 +42,13 @@ class Health(enum.StrEnum):
     MAINTENANCE = "maintenance"
 
 
+class Absence(enum.Enum):
+    """How a server has gone offline after the revision was sent to it."""
+
+    SILENT = enum.auto()
+    SHUT_DOWN = enum.auto()
+
+
 class Server(msgspec.Struct, frozen=True):
     """One server that the revision affects."""
 
@@ -66,6 +73,7 @@ class Server(msgspec.Struct, frozen=True):
     """Whether the server has the revision, and `restart_queue` makes it wait for other replicas."""
     code: str = ""
     """The code in the server's ack, which explains why a waiting server has not started the new revision."""
+    absence: Absence | None = None
 
     @property
     def is_online(self) -> bool:
@@ -97,6 +105,12 @@ class Skip(msgspec.Struct, frozen=True):
     """Whether the servers may also restart without a permit from their site relay."""
     is_until_start: bool = False
     """Whether the servers count again once they start the revision."""
+
+
+class ReplacePilots(msgspec.Struct, frozen=True):
+    """The decision to let other servers try the revision, because the listed pilots cannot."""
+
+    servers: tuple[names.ServerId, ...]
 
 
 class Stop(msgspec.Struct, frozen=True):
@@ -146,7 +160,10 @@ class Wait(msgspec.Struct, frozen=True):
     gates: tuple[kinds.Precondition, ...] = ()
 
 
-Decision = objects.HeldServers | Release | Activate | Advance | Skip | Stop | Pause | Revert | Migrate | Finish | Wait
+Decision = (
+    objects.HeldServers | Release | Activate | Advance | Skip | ReplacePilots
+    | Stop | Pause | Revert | Migrate | Finish | Wait
+)  # fmt: skip
 
 
 class Observed(msgspec.Struct, frozen=True):
@@ -283,7 +300,10 @@ def _next_action(record: Record, observed: Observed, now: float) -> Decision:
     if step is None:
         return _decide_after_last_step(record, observed)
     decision = (
-        _check_for_failure(record, step, observed, now) or observed.blocked or _progress(record, step, observed, now)
+        _check_for_failure(record, step, observed, now)
+        or (_check_trial(record, observed, now) if record.policy.is_trial else None)
+        or observed.blocked
+        or _progress(record, step, observed, now)
     )
     if isinstance(decision, Stop) and step.on_failure is OnFailure.REVERT and not decision.is_earlier_fault:
         return Revert(f"{record.name} was reverted automatically: {decision.reason}")
@@ -345,6 +365,41 @@ def _check_for_failure(record: Record, step: rollout_record.Step, observed: Obse
         if is_late and server.health in {Health.UPDATING, Health.LOST}:
             return Stop(f"{server}; not ready after {durations.format_duration(DEADLINE_S)} in stage {step.stage}")
     return None
+
+
+def _check_trial(record: Record, observed: Observed, now: float) -> Stop | Wait | Skip | ReplacePilots | None:
+    """Deal with the servers that cannot show how the default stages went. An offline server never holds a trial up, but
+    a change never moves on because a pilot has fallen silent with it.
+    """
+    servers = observed.servers.values()
+    has_pilots = record.step == 0 and len(record.steps) > 1
+    silent = [one for one in servers if one.absence is Absence.SILENT and one.health is not Health.MAINTENANCE]
+    is_proven = record.step > 0 or any(one.released and one.health is Health.HEALTHY for one in servers)
+    overdue = [one for one in silent if now - max(one.since, observed.since) >= limits.TRIAL_SILENCE_S]
+    if silent and (has_pilots or not is_proven):
+        if not overdue:
+            return _wait_for("reconnect", silent, "to reconnect")
+        return Stop(f"{overdue[0].name} ({overdue[0].site}) has fallen silent since it got the change")
+    if has_pilots:
+        return _check_pilots(record, observed)
+    lost = tuple(one.id for one in overdue if one.health is Health.LOST)
+    return Skip(lost) if lost else None
+
+
+def _check_pilots(record: Record, observed: Observed) -> Stop | ReplacePilots | None:
+    """Replace the pilots that are offline, or that were failing before the change and still are."""
+    pilots = [observed.servers[one] for one in record.steps[0].servers if one in observed.servers]
+    if len(left := sorted({one.site for one in pilots if one.absence is Absence.SHUT_DOWN and one.has_started})) > 1:
+        return Stop(f"the pilots at {wording.listing(left)} have shut down since they got the change")
+    has_spare = any(one.health is Health.HEALTHY and not one.released for one in observed.servers.values())
+    unfit = tuple(
+        one.id
+        for one in pilots
+        if one.id not in record.skipped
+        and (one.healthy_s or 0.0) < record.steps[0].healthy_s
+        and (not one.is_online or (has_spare and one.released and one.health is Health.STILL_FAILING))
+    )
+    return ReplacePilots(unfit) if unfit else None
 
 
 def _progress(record: Record, step: rollout_record.Step, observed: Observed, now: float) -> Decision:

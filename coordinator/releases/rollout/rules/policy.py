@@ -13,14 +13,16 @@ import msgspec
 
 from coordinator.state.rollout_record import Policy, PolicyValueSource
 from tiercast import errors
+from tiercast.api import staged_changes
 from tiercast.api import stages as stage_types
-from tiercast.common import durations, wording
+from tiercast.common import durations, limits, wording
 from tiercast_core.document import maintenance_windows, model, replica_sets, rollout_settings
 from tiercast_core.propagation.protocol import objects, restarts
 
 CONFIRM_MIN_S = 5.0  # an operator needs time to check the change
 CONFIRM_MAX_S = 86400.0  # a day later, nobody remembers why the change is reverted
 ONE_CANARY = ("1", rollout_settings.REST)
+MANY_SITES = 30  # with fewer sites, a stage of 10% would add too few to be worth its time
 
 _DEFAULTS = model.Rollout()
 
@@ -54,6 +56,16 @@ UNDOS = REVERTS | {Kind.ROLLBACK}
 """The kinds that restore an earlier document. They ignore that document's stages, window and auto-revert."""
 
 
+class Trial(msgspec.Struct, frozen=True, kw_only=True):
+    """What the default stages must know about a change of running programs."""
+
+    sites: int
+    restarts: bool
+    """Whether a program starts or restarts. Otherwise, all of them reload."""
+    may_revert: bool
+    """Whether a failure may revert the change although nobody has asked for that."""
+
+
 class Situation(msgspec.Struct, frozen=True, kw_only=True):
     """The facts about the running system on which a policy depends."""
 
@@ -83,6 +95,8 @@ class Situation(msgspec.Struct, frozen=True, kw_only=True):
     """Whether only the scope `deploy:NAME` allows the change."""
     overruled_teams: tuple[str, ...] = ()
     """The applications with a grant that alone ask for `auto_revert`, although the change is not only theirs."""
+    trial: Trial | None = None
+    """Set if the change is one that gets the default stages, unless its options or its document say otherwise."""
 
 
 AT_REST = Situation()
@@ -115,6 +129,14 @@ class _Inputs(msgspec.Struct, frozen=True):
         return self.situation.restores_untried and not self.options.at_once
 
     @property
+    def trial(self) -> Trial | None:
+        """The trial of the change, if nobody has chosen another way to roll it out."""
+        options, situation = self.options, self.situation
+        has_stages = options.stages or self.section.stages or (options.by or self.section.by) == "site"
+        is_chosen = options.at_once or options.urgent or options.confirm_s or (has_stages and not options.has_no_stages)
+        return None if is_chosen or situation.passes_rollout or situation.joins_migration else situation.trial
+
+    @property
     def schedule_override(self) -> PolicyValueSource | None:
         """What sets the document's stages and window aside, or None if they apply."""
         if self.options.at_once or self.options.urgent:
@@ -131,14 +153,13 @@ def check_options(kind: Kind, options: stage_types.Options) -> None:
             "rollout options cannot be used here, because preparing or withdrawing a revision does not roll it out",
             hint="pass the options when you activate the revision with `tiercast apply --prepared`",
         )
-    if options.urgent and (
-        options.at_once or options.window or options.by or (options.stages and not options.stages_default)
-    ):
+    if options.urgent and (options.at_once or options.window or options.by or options.has_own_stages):
         raise errors.UsageError(
             "--urgent cannot be combined with --now, --window, --stages or --by",
             hint="an urgent change starts immediately, one replica at a time; omit --urgent to use those options",
         )
-    rollout_settings.check_stages(options.stages, lenient=options.stages_default)
+    if not options.has_no_stages:
+        rollout_settings.check_stages(options.stages, lenient=options.stages_default)
     if options.window:
         maintenance_windows.Window.parse(options.window)
     if options.stage_s is not None:
@@ -169,7 +190,7 @@ def resolve(
     stage_time, auto_revert = _resolve_stage_time(given), _resolve_auto_revert(given)
     return Policy(
         stages=stages.value,
-        lenient=options.stages_default or not options.stages,
+        lenient=not options.has_own_stages,
         by_site=is_site,
         healthy_s=stage_time.value,
         keep=keep.value,
@@ -183,6 +204,7 @@ def resolve(
         from_document=window.origin is PolicyValueSource.DOCUMENT,
         skip_frozen=options.skip_frozen,
         is_of_team=situation.is_of_team,
+        is_trial=given.trial is not None,
         origins={
             "stages": stages.origin,
             "by": by.origin,
@@ -259,8 +281,13 @@ def _resolve_batch_unit(given: _Inputs) -> _Setting[str]:
 
 def _resolve_stages(given: _Inputs, *, by_site: bool) -> _Setting[tuple[str, ...]]:
     options, situation = given.options, given.situation
-    if options.stages and not options.stages_default:
+    if options.has_no_stages:
+        return _Setting((), PolicyValueSource.OPTION)
+    if options.has_own_stages:
         return _Setting(options.stages, PolicyValueSource.OPTION)
+    if given.trial is not None:
+        is_large = given.trial.sites >= MANY_SITES
+        return _Setting(staged_changes.STAGES if is_large else ONE_CANARY, PolicyValueSource.DEFAULT)
     if given.kind is Kind.REFRESH:
         return _Setting((), PolicyValueSource.DEFAULT)
     stages: _Setting[tuple[str, ...]]
@@ -280,6 +307,8 @@ def _resolve_stage_time(given: _Inputs) -> _Setting[float]:
         return _Setting(given.options.stage_s, PolicyValueSource.OPTION)
     written = durations.parse_seconds(given.section.stage_time)
     default = durations.parse_seconds(_DEFAULTS.stage_time)
+    if written == default and given.trial is not None and given.trial.restarts:
+        return _Setting(limits.PROBATION_S, PolicyValueSource.DEFAULT)
     return _from_document(written, default, PolicyValueSource.KIND if given.kind in UNDOS else None)
 
 
@@ -333,6 +362,8 @@ def _resolve_auto_revert(given: _Inputs) -> _Setting[bool]:
         has_no_record or situation.joins_migration or situation.is_irreversible or bool(situation.overruled_teams)
     )
     override = PolicyValueSource.KIND if cannot_revert or given.kind in {*UNDOS, Kind.REFRESH} else None
+    if given.trial is not None and given.trial.may_revert and not (override or given.section.auto_revert):
+        return _Setting(value=True, origin=PolicyValueSource.DEFAULT)
     return _from_document(given.section.auto_revert, _DEFAULTS.auto_revert, override)
 
 

@@ -180,13 +180,19 @@ async def describe_amendment(
 # --- replacing --------------------------------------------------------------------------------------------------------
 
 
-async def hurries_staged_pin(ctx: context.RequestContext, change: request.ChangeRequest, requested: _Prepared) -> bool:
-    """Return whether an urgent request repeats a staged rollout that is itself a pin, and thereby replaces it."""
+async def hurries_staged_release(
+    ctx: context.RequestContext, change: request.ChangeRequest, requested: _Prepared
+) -> bool:
+    """Return whether an urgent request repeats a staged rollout that is on trial or is itself a pin, and thereby
+    replaces it.
+    """
     record = ctx.state.latest_rollout.staged
     if record is None or change.kind is not policy.Kind.APPLY:
         return False
     active, staged = await secret_pins.active_document(ctx), await composition.staged_document(ctx, record)
-    return requested.digest == staged.digest and bool(await pins.find_edits(active.texts, active.texts, staged.texts))
+    if requested.digest != staged.digest:
+        return False
+    return record.is_on_trial or bool(await pins.find_edits(active.texts, active.texts, staged.texts))
 
 
 async def withdrawn_rotations(ctx: context.RequestContext, change: request.ChangeRequest) -> list[str]:
@@ -198,21 +204,23 @@ async def withdrawn_rotations(ctx: context.RequestContext, change: request.Chang
 
 
 async def replaces_release(ctx: context.RequestContext, change: request.ChangeRequest, requested: _Prepared) -> bool:
-    """Return whether a change ends the rollout in progress, as the fix of a failure or through the setting `replace`.
-    It never ends the release of an application that the change does not concern, nor a rotation, which no later
-    document would repeat.
+    """Return whether a change ends the rollout in progress, as the fix of a failure, through the setting `replace`, or
+    because that rollout has only the default stages. It never ends the release of an application that the change does
+    not concern, nor a rotation, which no later document would repeat.
     """
     record = ctx.state.latest_rollout.in_progress
     if record is None or change.options.replace:
         return False
-    is_undo = change.is_rollback and record.has_stopped and not record.activated
+    is_undo = change.is_rollback and record.yields_to_rollback and not record.activated
     if not (is_undo or (change.kind is policy.Kind.APPLY)):
         return False
     owners = set(composition.release_applications(ctx, record))
     if not owners.issubset(change.applications) or (change.application and owners != {change.application}):
         return False
     files = [(file.name, file.text) for file in requested.texts]
-    has_setting = not is_undo and await anyio.to_thread.run_sync(application_sections.replaces_releases, files, owners)
+    has_setting = record.is_on_trial or (
+        not is_undo and await anyio.to_thread.run_sync(application_sections.replaces_releases, files, owners)
+    )
     if not (has_setting or record.has_stopped):
         return False
     if (release := await _load_release(ctx, record)) is None or await _rotated_secrets(ctx, release):
@@ -222,7 +230,7 @@ async def replaces_release(ctx: context.RequestContext, change: request.ChangeRe
     if requested.digest == ctx.state.content.digest:  # the release has been taken out of the file again
         return not record.activated and bool(change.application or not owners)
     is_repeated = change.repeats_rollout or (not record.activated and requested.document == release.after)
-    return change.options.at_once or not is_repeated
+    return change.options.at_once or change.options.has_no_stages or not is_repeated
 
 
 async def _alters_failed_roles(ctx: context.RequestContext, release: _Release, document: model.Document) -> bool:
