@@ -224,6 +224,8 @@ class Context(msgspec.Struct, frozen=True):
     """Returns whether `stop` is being called because a standby group that the role refers to has failed over. All
     replicas of the role then restart together.
     """
+    is_on_trial: Callable[[], bool] = lambda: False
+    """Only for programs: returns whether the server runs its revision as a pilot of the default stages."""
 
     def __post_init__(self) -> None:
         if dns_names.is_name(self.address):

@@ -139,6 +139,8 @@ class RoleStarted(msgspec.Struct, frozen=True):
     """How long the role may now take to become healthy."""
     steady_s: float = 0.0
     """How long the role must then stay healthy to count as ready, if its parameters are new."""
+    is_on_trial: bool = False
+    """Whether the server is a pilot of the release."""
 
 
 class RoleAppliedHot(msgspec.Struct, frozen=True):
@@ -146,6 +148,7 @@ class RoleAppliedHot(msgspec.Struct, frozen=True):
 
     name: names.RoleName
     patience_s: float = limits.READY_TIMEOUT_S
+    is_on_trial: bool = False
 
 
 class RoleRestartNeeded(msgspec.Struct, frozen=True):

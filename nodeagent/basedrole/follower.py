@@ -210,6 +210,16 @@ class Follower:
             return ()
         return (self._configure(view.version, view.digest, view.body),)
 
+    def is_on_trial(self) -> bool:
+        """Return whether the roles run a prepared revision that is on trial."""
+        signed, view = self.verifier.content.target, self._view
+        if signed is None or view is None or (prepared := signed.content.prepared) is None:
+            return False
+        selections = (signed.content.early, *(one.early for one in signed.content.applications))
+        return view.version.revision == prepared.revision and any(
+            one is not None and one.is_on_trial for one in selections
+        )
+
     def _is_unconfirmed(self, version: names.Version) -> bool:
         target = self.verifier.content.target
         unconfirmed = None if target is None else target.content.unconfirmed

@@ -75,6 +75,7 @@ class RoleRunner:
     def __init__(self, name: names.RoleName, around: SharedServices) -> None:
         self.name = name
         self._around = around
+        self._is_on_trial: Callable[[], bool] = bool
         self._life: RoleInstance | None = None
         self._queue: deque[Queued] = deque()
         self._operation = anyio.CancelScope()
@@ -243,8 +244,10 @@ class RoleRunner:
             with anyio.move_on_after(life.stop_limit_s if cancelled else CLEAN_UP_S, shield=True):
                 await self._end_instance(life)
             raise
-        self._life = life
-        return events.RoleStarted(self.name, self._healthy_timeout_s(wanted), kind.steady_s(params))
+        self._life, self._is_on_trial = life, context.is_on_trial
+        return events.RoleStarted(
+            self.name, self._healthy_timeout_s(wanted), kind.steady_s(params), self._is_on_trial()
+        )
 
     async def _apply(self, old: events.DesiredRole, new: events.DesiredRole) -> events.RoleInput:
         if self._life is None:
@@ -253,7 +256,7 @@ class RoleRunner:
         match await self._life.instance.apply(self._params(old), params):
             case role.AppliedHot():
                 self._life.long_stop_s = max(self._life.long_stop_s, new.drain_timeout_s)
-                return events.RoleAppliedHot(self.name, self._healthy_timeout_s(new))
+                return events.RoleAppliedHot(self.name, self._healthy_timeout_s(new), self._is_on_trial())
             case role.RestartNeeded():
                 return events.RoleRestartNeeded(self.name)
             case role.Refused(code=code, detail=detail):

@@ -27,6 +27,7 @@ fails after the revert would fall back to the change that was just reverted.
 """
 
 import enum
+import math
 from collections.abc import Mapping
 
 import msgspec
@@ -145,6 +146,10 @@ class RoleMachine:
         self._steady_at: float | None = None
         self._retry_at: float | None = None
         self._patience_s = limits.READY_TIMEOUT_S
+        self._is_on_trial = False
+        self._started_at: float | None = None
+        self._longest_start: tuple[float, object] | None = None
+        """The longest time from a start of the role until it was healthy, and the probe with which it was measured."""
         self._restart_requested = False
         """Whether a restart was requested while new parameters were being applied."""
 
@@ -273,7 +278,7 @@ class RoleMachine:
             case Action.IGNORE:
                 return ()
             case Action.RUNS:
-                self._mark_running(event)
+                self._mark_running(event, now)
             case Action.RESTART if self._trying in (self.desired, self._substitute_params()):
                 return self._stop("change")
             case Action.RESTART | Action.UNCHANGED:  # the operation is obsolete and has changed nothing
@@ -440,14 +445,15 @@ class RoleMachine:
         )
         self._attempts += 1
 
-    def _mark_running(self, event: events.RoleInput) -> None:
+    def _mark_running(self, event: events.RoleInput, now: float) -> None:
         assert isinstance(event, events.RoleStarted | events.RoleAppliedHot)
-        self._patience_s = event.patience_s
+        self._patience_s, self._is_on_trial = event.patience_s, event.is_on_trial
         self._earlier = self._earlier or self.running
         self.running, self._trying = self._trying, None
         self.phase, self._report, self._overdue = Phase.UP, STARTING, False
         if isinstance(event, events.RoleStarted):
             self._steady_s = event.steady_s if self.running == self.desired and self._has_fallback() else 0.0
+            self._started_at = now
         if self.running == self.desired:
             self._rejected, self._verdict = (), None
 
@@ -485,6 +491,8 @@ class RoleMachine:
         is_untried = self.running in (self.desired, self._with_new_secrets(self.good))
         if report.health is role.Health.FAILED and self.phase is Phase.UP and is_untried and self._has_fallback():
             return self._fall_back(report.code, report.detail, now)
+        if report.health is role.Health.HEALTHY:
+            self._measure_start(now)
         remembered = self._save_params_if_healthy()
         self._set_timers(now)
         return remembered
@@ -506,8 +514,31 @@ class RoleMachine:
         is_rotated_client = running.references and fallback.with_secrets(good, running) == running
         return fallback.may_interrupt(running) and not is_rotated_client
 
+    def _measure_start(self, now: float) -> None:
+        if self._started_at is not None and self.running is not None:
+            took_s, probe = now - self._started_at, self.running.params.get("ready")
+            longest_s, measured_with = self._longest_start or (0.0, probe)
+            self._longest_start = max(took_s, longest_s if measured_with == probe else 0.0), probe
+            self._started_at = None
+
+    def _limit_s(self) -> float:
+        """Return how long the role may take to become healthy. On a pilot, new parameters from which the role can fall
+        back get its usual start time plus a margin, unless they have a `start_timeout` or another probe. Elsewhere, a
+        slow start is more likely to have another cause.
+        """
+        running = self.running
+        if running is None or self._longest_start is None or not self._falls_back_when_overdue():
+            return self._patience_s
+        longest_s, probe = self._longest_start
+        if not self._is_on_trial or running.params.get("start_timeout") or running.params.get("ready") != probe:
+            return self._patience_s
+        return min(self._patience_s, math.ceil(backoff.slow_start_s(longest_s)))
+
     def _describe_timeout(self) -> str:
-        return f"not healthy within {self._patience_s:g} s: {self._report.detail or self._report.code}"
+        limit_s = self._limit_s()
+        why = ", which is much longer than its earlier starts (`start_timeout` allows more)"
+        cause = self._report.detail or self._report.code
+        return f"not healthy within {limit_s:g} s{why if limit_s < self._patience_s else ''}: {cause}"
 
     def _save_params_if_healthy(self) -> tuple[events.RoleOutput, ...]:
         """If the role is healthy, store the parameters with which it can start during a later download."""
@@ -575,7 +606,7 @@ class RoleMachine:
             if self._report.code == role.TRYING_SETTINGS:  # the role limits that time itself
                 self._ready_by = None
             elif self._ready_by is None and not self._overdue:
-                self._ready_by = now + self._patience_s
+                self._ready_by = now + self._limit_s()
 
 
 def _is_due(time: float | None, now: float) -> bool:

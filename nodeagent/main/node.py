@@ -237,6 +237,7 @@ class Node:
             secret=functools.partial(self._secrets.reveal, log_path),
             is_resumed=self._spec.resumes and is_unchanged,
             is_leaving=lambda: self._is_leaving,
+            is_on_trial=self._follower.is_on_trial,
         )
 
 

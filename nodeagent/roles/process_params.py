@@ -249,7 +249,7 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
         Duration | msgspec.UnsetType,
         _description(
             "How long the program may take to become ready after a start or a reload. The limit is 24h. The default is "
-            "5m, or after a change of `settings`, 30s more than twice the program's longest start."
+            "5m, or for new `settings` and on a pilot, 30s more than twice the program's longest start."
         ),
     ] = msgspec.UNSET
     restart: Annotated[

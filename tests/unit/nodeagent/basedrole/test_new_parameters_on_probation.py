@@ -45,6 +45,31 @@ def test_a_program_that_never_becomes_ready_falls_back():
 
 
 @pytest.mark.parametrize(
+    ("before", "after", "pilot_limit_s"),
+    [
+        ({}, {}, 70),
+        ({}, {"start_timeout": "5m"}, 300),
+        ({}, {"ready": {"after": "2m"}}, 300),
+        ({"stateful": True}, {"stateful": True}, 300),
+        ({"restart": "never"}, {"restart": "never"}, 300),
+    ],
+    ids=str,
+)
+@pytest.mark.parametrize("is_pilot", [True, False])
+def test_a_pilot_gets_the_usual_start_time_plus_a_margin(before, after, pilot_limit_s, is_pilot):
+    node, limit_s = Node(), pilot_limit_s if is_pilot else 300
+    node.feed(configured(1, program("1", **before)), events.RoleStarted(ONE, 300))
+    node.now = 20
+    node.feed(events.HealthReported(ONE, HEALTHY))
+    node.feed(configured(2, program("2", **after)), events.RoleRestartNeeded(ONE), events.RoleStopped(ONE))
+    node.feed(events.RoleStarted(ONE, 300, is_on_trial=is_pilot))
+    tick(node, 20 + limit_s - 1)
+    assert node.says()[2] == "ok"
+    tick(node, 20 + limit_s)
+    assert node.says()[2:] == ("failed", "ready_timeout")
+
+
+@pytest.mark.parametrize(
     "given",
     [
         {"stateful": True},
