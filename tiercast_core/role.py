@@ -66,6 +66,11 @@ TRYING_SETTINGS = "trying_settings"
 """The status code of a role that is not ready because it changes to other settings, or tries some that it can give up.
 That time does not count against its parameters.
 """
+COMPARE_WITH_EARLIER = "compare_with_earlier"
+"""The status code of a healthy program whose requests look worse with a release on trial. The role host returns to the
+last good parameters, without blaming the new ones, until the role reports `TRY_AGAIN`.
+"""
+TRY_AGAIN = "try_again"
 SETTINGS_POSTPONED = "settings_postponed"
 """The status code of a healthy role whose program has to wait before it restarts for new settings. It is no warning."""
 SETTINGS_MISSING = "settings_missing"
@@ -226,6 +231,8 @@ class Context(msgspec.Struct, frozen=True):
     """
     is_on_trial: Callable[[], bool] = lambda: False
     """Only for programs: returns whether the server runs its revision as a pilot of the default stages."""
+    memory: dict[str, object] = {}
+    """Only for programs: values that the role's next instance in the same worker process gets too."""
 
     def __post_init__(self) -> None:
         if dns_names.is_name(self.address):

@@ -493,9 +493,22 @@ class RoleMachine:
             return self._fall_back(report.code, report.detail, now)
         if report.health is role.Health.HEALTHY:
             self._measure_start(now)
+        if self.phase is Phase.UP and (outputs := self._switch_for_comparison(now)):
+            return outputs
         remembered = self._save_params_if_healthy()
         self._set_timers(now)
         return remembered
+
+    def _switch_for_comparison(self, now: float) -> tuple[events.RoleOutput, ...]:
+        """Switch between the wanted and the last good parameters if the role asks for that, without a verdict."""
+        running, code = self.running, self._report.code
+        if code == role.COMPARE_WITH_EARLIER and running == self.desired and running and self._has_fallback():
+            self._rejected = (*self._rejected, running)
+            return (*self._stop("change"), *self._reconcile(now))
+        if code == role.TRY_AGAIN and self._verdict is None and self.desired in self._rejected:
+            self._rejected = ()
+            return self._reconcile(now)
+        return ()
 
     def _fall_back(self, code: str, detail: str, now: float) -> tuple[events.RoleOutput, ...]:
         assert self.running is not None

@@ -68,6 +68,7 @@ class Node:
         self._random = clock.SystemRandom()
         self._launcher = launcher.LinuxLauncher(bound=True)
         catalogue = role_types.with_builtin_job(role_types.load_from(role_entry_points()))
+        self._memories: dict[str, dict[str, object]] = {}
         self._follower = follower.Follower(
             follower.NodeIdentity(given.cluster, given.server, given.node, given.boot, given.trust, given.socket),
             lambda kind: kind in catalogue and catalogue[kind].reads_document,
@@ -238,6 +239,7 @@ class Node:
             is_resumed=self._spec.resumes and is_unchanged,
             is_leaving=lambda: self._is_leaving,
             is_on_trial=self._follower.is_on_trial,
+            memory=self._memories.setdefault(wanted.state_name, {}),
         )
 
 

@@ -30,6 +30,7 @@ from nodeagent.roles.programs import (
     process_tree,
     program,
     readiness,
+    release_evidence,
     role_settings,
     run_record,
     sandbox,
@@ -63,6 +64,7 @@ class ProcessRole:
     _tree: process_tree.ProcessTree
     _record: run_record.RunRecorder
     _watch: watching.Watch
+    _evidence: release_evidence.ReleaseEvidence
 
     def __init__(self) -> None:
         self._supervisor: supervisor.ProcessSupervisor | None = None
@@ -86,6 +88,7 @@ class ProcessRole:
     async def start(self, params: process_params.ProcessParams, context: role.Context) -> None:
         """Start the program. Raises `RoleRefusedError` with one of the status codes in docs/reference/programs.md."""
         self._program = program.Program(params, context)
+        self._evidence = release_evidence.ReleaseEvidence(self._current)
         try:
             await self._start(params, context)
         except role.RoleRefusedError:
@@ -168,6 +171,7 @@ class ProcessRole:
         self._watch.handle(readiness.Reconfigured(new))
         if self._settings is not None:
             self._settings.on_reconfigured()
+        self._evidence.on_reconfigured()
         return role.AppliedHot()
 
     async def wait_for_dependents(self) -> None:
@@ -185,6 +189,7 @@ class ProcessRole:
         context, began_s = self._program.context, anyio.current_time()
         if self._settings is not None:
             self._settings.stop_restarting()
+        await self._evidence.before_stop()
         if context.stopping() in PLANNED and not context.follows_failover():
             await self._wait_for_stop_delay()
         if self._activity is not None:
@@ -232,7 +237,7 @@ class ProcessRole:
         return self._activity is None
 
     def report(self) -> role.Report:
-        report = self._report_program()
+        report = self._evidence.adjust(self._report_program())
         if self._settings is not None:
             return self._settings.adjust(report)
         return report if self._activity is None else self._activity.report(report)
@@ -341,6 +346,7 @@ class ProcessRole:
         return await self._settings.begin()
 
     def _on_health(self, health: readiness.Machine) -> None:
+        self._evidence.on_health(health)
         if self._settings is not None:
             self._settings.on_health(health)
         elif health.phase is readiness.Phase.READY:  # until now, the role could have returned to `settings`

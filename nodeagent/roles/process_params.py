@@ -395,8 +395,8 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
     metrics: Annotated[
         probe_params.Metrics | None,
         _description(
-            "Where the program serves its Prometheus metrics, such as `{port: 8080}`. A change of `settings` is then "
-            "rejected if it makes requests fail or slows them down."
+            "Where the program serves its Prometheus metrics, such as `{port: 8080}`. A release or a change of "
+            "`settings` is then rejected if it makes requests fail or slows them down."
         ),
     ] = None
 
@@ -478,7 +478,7 @@ class ProcessParams(role.Params, frozen=True, forbid_unknown_fields=True, kw_onl
 
     def _check_settings(self) -> None:
         if (folder := self.settings) is None:
-            for given in ("settings_turns", "settings_json", "settings_keep_names", "metrics"):
+            for given in ("settings_turns", "settings_json", "settings_keep_names"):
                 if getattr(self, given):
                     raise ValueError(f"{given} requires settings, which names the folder")
             return

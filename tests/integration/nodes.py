@@ -27,7 +27,8 @@ class Node:
         self.catalogue = catalogue
         self.acks: list[acks.NodeAck] = []
         self.revision = 0
-        self.second_schema = False
+        self.second_schema = self.is_on_trial = False
+        self._memories: dict[str, dict[str, object]] = {}
         self.host: host.Host | None = None
 
     def state_of(self, name: str) -> pathlib.Path:
@@ -52,6 +53,8 @@ class Node:
             changed=hooks.changed,
             background=hooks.background,
             stopping=hooks.stopping,
+            is_on_trial=lambda: self.is_on_trial,
+            memory=self._memories.setdefault(wanted.name, {}),
         )
 
     @contextlib.asynccontextmanager
