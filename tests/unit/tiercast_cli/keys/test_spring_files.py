@@ -110,7 +110,7 @@ def test_the_limit_on_aliases_applies_to_all_documents_together(form):
     document = form.format(",".join("1" * 200), ",".join(["*a"] * 200))
     assert kv_file.read([("application.yml", "---\n".join([document] * 2))])
     with pytest.raises(findings.InvalidError) as caught:
-        kv_file.read([("application.yml", "---\n".join([document] * 100))])
+        kv_file.read([("application.yml", "---\n".join([document] * 20))])
     assert len(caught.value.findings) == 1
 
 
