@@ -317,8 +317,7 @@ class Client:
         owner = self.blocking
         converter = models.Model(model, ignore_unknown=ignore_unknown, has_secrets=secrets is not None)
         source = sources.Store(lambda: owner._api, prefix, secrets, secret_cache, allow_empty=allow_empty)
-        if allow_base:
-            source.on_overrides = None
+        source.wants_base = allow_base
         settings = measured.create(owner, source, converter, cache, metrics)
         await settings.begin(_ASYNCIO, None if on_change is None else _in_running_loop(on_change))
         return settings

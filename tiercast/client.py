@@ -165,8 +165,7 @@ class Client:
         """
         converter = models.Model(model, ignore_unknown=ignore_unknown, has_secrets=secrets is not None)
         source = sources.Store(lambda: self._api, prefix, secrets, secret_cache, allow_empty=allow_empty)
-        if allow_base:
-            source.on_overrides = None
+        source.wants_base = allow_base
         settings = measured.create(self, source, converter, cache, metrics)
         runtimes.run(settings.begin(runtimes.BLOCKING, on_change))
         return settings

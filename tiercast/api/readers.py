@@ -19,6 +19,7 @@ STATES = (REJECTED, CALLBACK_FAILED, WAITING, FAILED, BASE, INVALID_SITE, DOWN, 
 FINISHED, STOPPED = "finished", "stopped"
 """The orderly ends of a process: with exit code 0, and by a request from outside while it was healthy."""
 
+USED_NAMES, USED_CHARACTERS = 256, 4096  # in one report
 OVERRIDDEN = 16  # keys in one report; those that have changed last come first
 OVERRIDDEN_SECRET = -1  # in place of a key's revision
 TAKES_SECRETS = "+secrets"  # ends the ID of a client that reads the secrets which the markers of its folder declare
@@ -36,6 +37,26 @@ class SecretsInUse(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_o
     """The field `state` of the last folder of secrets that the program has accepted or rejected."""
     versions: dict[_Name, Annotated[int, msgspec.Meta(ge=0, lt=2**53)]] | None = None
     """The versions in use, by their names in the folder. Null if they are unknown."""
+
+
+class UsedKeys(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
+    """The keys of a folder that have any effect on a program, by their names in the folder."""
+
+    names: Annotated[tuple[_Name, ...], msgspec.Meta(max_length=USED_NAMES)]
+    """A name covers the keys below it too, unless it ends with a slash. Such a folder's keys are listed themselves."""
+    prefixes: Annotated[tuple[_Name, ...], msgspec.Meta(max_length=USED_NAMES)] = ()
+    """The beginnings of further names."""
+    ignores_case: bool = False
+    """If so, all names are in lower case."""
+
+    def covers(self, name: str) -> bool:
+        name, folder = name.lower() if self.ignores_case else name, ""
+        for part in name.split("/"):
+            if folder + part in self.names:
+                return True
+            if (folder := f"{folder}{part}/") not in self.names:
+                return name.startswith(self.prefixes)
+        return True
 
 
 class Turn(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
@@ -130,11 +151,15 @@ class Ack(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True,
     """
     end: _Name = ""
     """In the last report, `finished` or `stopped` if the process ends in an orderly way."""
+    uses: UsedKeys | None = None
+    """Null if any key may have an effect."""
+    needs_site: _Name = ""
+    """The site of a client of the coordinator that would not start if that site had its own value for a key."""
 
     def for_previous_release(self) -> "Ack":
         """Leave out the fields that release 0.13.0 rejects."""
         turn = self.turn and msgspec.structs.replace(self.turn, is_worse=False)
-        return msgspec.structs.replace(self, end="", metrics=None, turn=turn)
+        return msgspec.structs.replace(self, uses=None, needs_site="", end="", metrics=None, turn=turn)
 
     @property
     def awaits_turn(self) -> bool:
@@ -218,6 +243,14 @@ class Reader(msgspec.Struct, frozen=True, kw_only=True):
     """The keys that an inherited variable overrides, if there are any, as in `Ack`."""
     is_presumed: bool = False
     """Whether the role only has the right to read the folder, and is not known to do so."""
+    uses: UsedKeys | msgspec.UnsetType = msgspec.UNSET
+    """The keys that have any effect on the program, unless that may be true of all."""
+    needs_site: str = ""
+    """As in `Ack`."""
+
+    def reads(self, key: str) -> bool:
+        """Return whether an absolute key may have an effect on the program."""
+        return key.startswith(self.prefix) and (not self.uses or self.uses.covers(key.removeprefix(self.prefix)))
 
     def list_ignored(self, since: int = 0, key: str = "") -> list[str]:
         """Return the keys whose values the program does not get, if they have changed since a revision or are `key`."""

@@ -61,6 +61,14 @@ async def check(
             )
 
 
+def find_site(environment: Mapping[str, str]) -> str:
+    """Return this machine's site, or an empty string if it is no server. Raises `TiercastError` if that is unknown."""
+    site = environment.get(reports.SITE_VARIABLE, "")
+    return (
+        site if site or not _may_be_server(environment) else runtimes.run(_ask_for_site(runtimes.BLOCKING, environment))
+    )
+
+
 def _may_be_server(environment: Mapping[str, str]) -> bool:
     try:
         settings.find_layout(environment, None).identity.stat()

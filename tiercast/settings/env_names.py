@@ -24,6 +24,14 @@ class EnvNames:
                 has_prefix = target in {"all", "alias" if is_alias else "variable"}
                 self._fields.setdefault(self._fold(prefix * has_prefix + name), name)
 
+    def list_variables(self) -> list[tuple[str, str]] | None:
+        """Return each field's variable, and the beginning of those of its nested fields if it can have any."""
+        delimiter = self._config.get("env_nested_delimiter")
+        return [
+            (variable, variable + delimiter if delimiter and "object" in self._shape.child(name).types else "")
+            for variable, name in self._fields.items()
+        ] or None
+
     def _fold(self, name: str) -> str:
         return name if self._config.get("case_sensitive") else name.lower()
 

@@ -57,6 +57,9 @@ class Converter(Protocol[_M_co]):
     def uses(self, name: str) -> bool:
         """Return whether a key has any effect, which may be a rejection."""
 
+    def list_used(self) -> readers.UsedKeys | None:
+        """Return at least the keys for which `uses` is true, or None if that may be any."""
+
     def declares(self, name: str) -> bool:
         """Return whether the program is known to expect a key."""
 
@@ -91,14 +94,22 @@ class _Process:
     """How one process keeps its settings current."""
 
     def __init__(
-        self, client: object, source: sources.Source, program: str, get_status: Callable[[], reports.Status]
+        self,
+        client: object,
+        source: sources.Source,
+        program: str,
+        get_status: Callable[[], reports.Status],
+        uses: readers.UsedKeys | None,
     ) -> None:
         self.owner, self.lock = ownership.Owner(), threading.RLock()
         self.turn = staged_keys.Turn(source, self.interrupt)
         self.reporter = reports.Reporter(
             client, source.prefix, program, source.send_report and self.turn.send, get_status
         )
+        self.reporter.uses = uses
         if isinstance(source, sources.Store):
+            if not source.wants_base:
+                self.reporter.find_site = functools.partial(base_reads.find_site, os.environ)
             self.reporter.id += readers.TAKES_SECRETS
         self.runtime = runtimes.Limited(runtimes.BLOCKING)
         self.last_call: callbacks.Outcome | None = None
@@ -147,8 +158,8 @@ class Settings(closable.Closable, Generic[_M]):
         self._rejection: Rejection | None = None
         self._warnings: dict[str, object] = {}
         self._on_change: Callable[[_M], object] | None = None
-        self._program = program or reports.program_name()
-        self._process = ownership.PerProcess(lambda: _Process(client, source, self._program, self._get_status))
+        self._program, uses = program or reports.program_name(), converter.list_used()
+        self._process = ownership.PerProcess(lambda: _Process(client, source, self._program, self._get_status, uses))
         self._is_running = False
         super().__init__(client)
 

@@ -15,6 +15,7 @@ from typing import Any, Final, Generic, NamedTuple, TypeVar
 import msgspec
 
 from tiercast import errors
+from tiercast.api import readers
 from tiercast.common import key_names, key_shapes, key_tree, key_types, redaction, wording
 from tiercast.settings import (
     base_settings,
@@ -24,6 +25,7 @@ from tiercast.settings import (
     model_fields,
     model_schemas,
     reasons,
+    used_keys,
 )
 
 _M = TypeVar("_M")
@@ -141,6 +143,9 @@ class Model(Generic[_M]):
                 self._used.clear()
             self._used[name] = is_used
         return is_used
+
+    def list_used(self) -> readers.UsedKeys | None:
+        return used_keys.describe(self._shape, self.uses, self._env_names.list_variables())
 
     def convert(self, texts: Mapping[str, str], secret_names: Container[str] = ()) -> _M:
         """Raises `InvalidSettingsError`, which does not refer to the model's own exception and its values."""

@@ -85,6 +85,10 @@ class Reporter:
         """Whether a response may have a warning about the site's own values, or grant a turn."""
         self.overridden: dict[str, int | None] = {}
         """The field of `readers.Ack`. It must be set before the status that it belongs to."""
+        self.uses: readers.UsedKeys | None = None
+        self.find_site: Callable[[], str] | None = None
+        """Returns the field `needs_site`. It is called before each report of the thread, until it has succeeded."""
+        self._needed_site = ""
         self._failures, self._next_at = 0, 0.0
         self._last_sent: Status | None = None
         self.id, self._host, self._numbers = os.urandom(12).hex(), _fit(socket.gethostname()), itertools.count(1)
@@ -158,13 +162,20 @@ class Reporter:
             reason=_fit(status.reason), postponed=_fit(status.postponed), callback_error=_fit(status.callback_error),
             secrets=status.secrets, restarts=status.restarts, ready_timeout_s=status.ready_timeout_s,
             staged=status.staged, has_waited=status.has_waited, overridden=self.overridden, end=end,
-            metrics=status.metrics,
+            metrics=status.metrics, uses=None if is_last else self.uses,
+            needs_site="" if is_last else self._needed_site,
         )  # fmt: skip
+
+    def _look_up_site(self) -> None:
+        if self.find_site is not None and not self.is_closed:
+            with contextlib.suppress(errors.TiercastError):
+                self._needed_site, self.find_site = _fit(self.find_site()), None
 
     def _run(self) -> None:
         assert self._send is not None
         self._wake = threading.Lock()  # gevent may have replaced the class, and the old kind would block its loop
         while True:
+            self._look_up_site()
             is_last, is_refused, pause_s = self.is_closed, False, readers.REPORT_S
             must_confirm, self._must_repeat = (
                 is_last or self._must_repeat or self._last_sent != self._get_status(),

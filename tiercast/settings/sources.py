@@ -132,9 +132,9 @@ class Store:
             if secret_cache is None
             else cache_file.SecretCache(pathlib.Path(secret_cache).absolute(), self.prefix, self._secrets_prefix)
         )
+        self.wants_base = False
         self.on_overrides: Callable[[int], None] | None = self._warn_of_base
-        """Is called once, with the number of sites, when a read finds that sites have their own values. None means that
-        the program wants the base."""
+        """Is called once, with the number of sites, when a read finds that sites have their own values."""
         self.implied_markers: list[str] = []
         """The markers with the types of the current schemas, which are added to every read."""
         self._known, self._counts_markers = Secrets(), False
@@ -163,7 +163,7 @@ class Store:
         api = self._get_api().on(runtime) if retry else self._get_api().on(runtime).once()
         found = await key_requests.read_all(api.read, {"key": self.prefix, "prefix": True})
         self.is_development = bool(found.is_development)
-        if found.overriding_sites and (notify := self.on_overrides):
+        if found.overriding_sites and not self.wants_base and (notify := self.on_overrides):
             if starting:
                 await base_reads.check(runtime, api.send, self.prefix, starting)
             notify(found.overriding_sites)

@@ -49,6 +49,10 @@ class Converter(abc.ABC):
     def uses(self, name: str) -> bool:
         return not key_names.is_type_marker(name)
 
+    def list_used(self) -> None:
+        """Only the program knows which variables it reads."""
+        return
+
     def declares(self, name: str) -> bool:  # noqa: ARG002 the protocol's parameter
         """Only the program knows which variables it needs."""
         return False

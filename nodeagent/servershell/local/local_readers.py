@@ -313,6 +313,8 @@ def _taken_folder(placed: expansion.PlacedRole) -> str:
 def _fit(listed: list[readers.Reader]) -> Iterator[readers.Reader]:
     """Yield as many programs as fit into one frame, however long their texts are."""
     size_bytes = 0
+    if len(msgspec.msgpack.encode(listed)) > limits.LISTED_BYTES:  # the programs then count as using every key
+        listed = [msgspec.structs.replace(one, uses=msgspec.UNSET) for one in listed]
     for one in listed:
         if (size_bytes := size_bytes + len(msgspec.msgpack.encode(one))) <= limits.LISTED_BYTES:
             yield one

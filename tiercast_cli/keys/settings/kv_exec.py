@@ -153,7 +153,7 @@ def exec_(prefix: str, cache: pathlib.Path | None, secrets: str | None, socket: 
         api = transport.create(console.system(), RETRY_S)
         source = sources.Store(lambda: api, prefix, secrets, secret_cache, allow_empty=allow_empty)
         source.starts_empty = secrets is not None and source.prefix == key_names.absolute(f"{secrets.rstrip('/')}/")
-        source.on_overrides = None if wants_base else functools.partial(_note_base, console, source.prefix)
+        source.wants_base, source.on_overrides = wants_base, functools.partial(_note_base, console, source.prefix)
         if isinstance(variables, settings_variables.JsonVariable):
             source.implied_markers = key_types.imply_markers(source.prefix, _read_shapes(console, source.prefix))
         if restarts is not None and not given["together"]:

@@ -94,14 +94,17 @@ def _describe_state(one: readers.Reader) -> str:
 
 
 def discount_overrides(state: readers.Readers, written: int, key: str) -> tuple[readers.Readers, list[str]]:
-    """Return the state without the confirmations of programs that do not get a written key, and lines about them."""
+    """Return the state without the confirmations of programs that ignore a written key, and lines about them."""
     groups = collections.defaultdict[tuple[str, str], list[readers.Reader]](list)
     for one in state.readers:
-        if one.state == readers.CURRENT and (ignored := one.list_ignored(written or state.revision + 1, key)):
-            groups[one.role or one.program, wording.listing(ignored)].append(one)
+        if one.state != readers.CURRENT:
+            continue
+        if ignored := one.list_ignored(written or state.revision + 1, key):
+            groups[one.role or one.program, f"where a variable overrides {wording.listing(ignored)}"].append(one)
+        elif key.startswith(one.prefix) and not key.endswith("/") and not one.reads(key):
+            groups[one.role or one.program, f"which does not use {key.removeprefix(one.prefix)}"].append(one)
     lines = [
-        f"warning: no effect on {name} on {_describe_group(group)}, where a variable overrides {keys}"
-        for (name, keys), group in groups.items()
+        f"warning: no effect on {name} on {_describe_group(group)}, {cause}" for (name, cause), group in groups.items()
     ]
     current = state.current - sum(map(len, groups.values()))
     return msgspec.structs.replace(state, current=current), list(map(wording.escape_line_breaks, lines))

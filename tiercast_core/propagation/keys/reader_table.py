@@ -194,6 +194,7 @@ class Found(NamedTuple):
             failed_ago_s=_ages((one.at for one in failures), now), failure_causes=tuple(one.cause for one in failures),
             replaced_ago_s=_ages(host.replacements, now) if host else (),
             awaits_turn=ack.awaits_turn, ready_timeout_s=ack.ready_timeout_s,
+            uses=ack.uses or msgspec.UNSET, needs_site=ack.needs_site,
             overridden=overridden or msgspec.UNSET, metrics=ack.metrics or msgspec.UNSET,
         )  # fmt: skip
 
