@@ -44,8 +44,8 @@ class Publisher:
         self._restart = anyio.CancelScope()
         self._grants = relay_grants.Grants(ctx)
         self._has_grants = False
-        self._trial_sites: dict[bytes, dict[str, int]] = {}
-        """For each folder on trial, its sites with the revisions at which they have got the change."""
+        self._trial_sites: dict[bytes, dict[str, messages.Trial]] = {}
+        """For each folder on trial, what the heads of its sites say about it."""
         term = 0 if ctx.leadership is None else ctx.leadership.term
         self._signer = origin.Signer(0, term, lambda kind, payload: ctx.signer.sign(kind, payload))  # noqa: PLW0108 the key is rotated
         if ctx.kv is not None:
@@ -205,7 +205,7 @@ class Publisher:
         changed = {site for site, _ in old.items() ^ new.items()}
         for site in changed:
             others = tuple(one for one in trials.pop(site, ()) if one.folder != folder)
-            if own := others + ((messages.Trial(folder, new[site]),) if site in new else ()):
+            if own := others + ((new[site],) if site in new else ()):
                 trials[site] = own
         return [site for site in map(names.SiteName, changed) if site in self._sites]
 

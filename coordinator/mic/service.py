@@ -38,6 +38,7 @@ from coordinator.servers import enroll, public_keys, rotate_keys, ws_certificate
 from coordinator.servers.members import finish
 from coordinator.settings import kept_values, site_controller
 from coordinator.settings.staged import controller as staged_controller
+from coordinator.settings.staged import watching
 from coordinator.state import leadership
 from coordinator.status import last_seen, machines
 from coordinator.status.problems import notifying, of_tokens
@@ -128,6 +129,7 @@ CONTROLLERS = (
     controllers.Controller("values by site", site_controller.reconcile, wakes_on_change=True),
     controllers.Controller("stages of settings", staged_controller.follow_programs),
     controllers.Controller("writes during stages", staged_controller.follow_writes, wakes_on_change=True),
+    controllers.Controller("watches of settings", watching.follow),
     controllers.Controller("followed folders", key_followers.remember_folders, wakes_on_change=True),
     controllers.Controller("holds", verbs.expire),
     controllers.Controller("store members", finish.reconcile),

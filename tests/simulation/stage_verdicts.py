@@ -2,8 +2,9 @@
 of roles and `kv exec`, the agents' tables, the choice of sites, the start of a stage and its verdict.
 
 Each site has one program, with one unrelated crash a day and one lasting fault a year. Programs without such a fault
-behave alike, so two of them stand for the others of their stage. A batch worker also ends by itself after each run,
-and a pilot may shut down.
+behave alike, so two of them stand for the others of their stage. Each site also loses its line twice a day, for up
+to ten minutes, and shuts down cleanly once a day. A fifth of the programs are renamed or scaled during their stage, and
+a batch worker ends by itself after each run.
 
     python -m tests.simulation.stage_verdicts SEEDS
 """
@@ -27,6 +28,7 @@ from tiercast_core.settings import settings_fallback
 
 FOLDER, OLD, NEW, WALL = "/kv/till/", 1, 2, 1e9
 DAY_S, HORIZON_S, START_TIMEOUT_S, RESTART_S = 86_400.0, 3600.0, 60.0, 1.0
+ABSENCES_S = 900.0
 SIZES = 100, 1000
 KINDS = "role with settings", "kv exec", "library in a role", "library"
 BATCHES_S = 5.0, 20.0, 45.0, 100.0, 200.0, 400.0
@@ -197,9 +199,18 @@ class Program:
 @functools.cache
 def plan(sites):
     differences = {f"b{number}": frozenset({selection.Difference(b"tax", b"2", "")}) for number in range(sites)}
-    return differences, selection.choose(
-        staged_changes.STAGES, dict.fromkeys(differences, ()), differences, differences
+    labels = dict.fromkeys(differences, ())
+    return differences, selection.mark_brief(
+        selection.choose(staged_changes.STAGES, labels, differences, differences), differences, labels
     )
+
+
+def draw_absence(rng):
+    """Return from when until when a site is offline, and whether it has announced that, if it happens soon."""
+    line_at, closing_at = rng.expovariate(2 / DAY_S), rng.expovariate(1 / DAY_S)
+    if min(line_at, closing_at) > ABSENCES_S:
+        return None
+    return (line_at, line_at + rng.uniform(10, 600), False) if line_at < closing_at else (closing_at, math.inf, True)
 
 
 def draw_faults(rng):
@@ -217,17 +228,21 @@ class Change:
     ):
         rng, (self.differences, planned) = random.Random(seed), plan(sites)
         self.kind, self.programs, stages = KINDS[seed % len(KINDS)], {}, []
-        self.offline, self.stopped, batch_s = set(), set(), math.inf
+        self.offline, self.stopped, self.absences, batch_s = set(), set(), {}, math.inf
+        tries_once = stage_s == staged_changes.STAGE_S
         if is_batch:  # only a program that reads the keys itself can end without being restarted for that
             self.kind, batch_s = KINDS[2 + seed % 2], rng.choice(BATCHES_S)
         behaviour = draw_behaviour(rng, max(stage_s, limits.PROBATION_S) if self.kind in KINDS[:2] else stage_s)
         for number, stage in enumerate(planned):
             faults = {site: draw_faults(rng) for site in stage.sites if number < simulated_stages}
             own = [site for site, (crashes, broken_at) in faults.items() if crashes or broken_at < HORIZON_S]
-            own = tuple(dict.fromkeys((*list(faults)[:2], *own)))
+            self.absences |= {site: one for site in faults if (one := draw_absence(rng))}
+            own = tuple(dict.fromkeys((*list(faults)[:2], *own, *filter(self.absences.__contains__, faults))))
             self.programs |= {site: Program(site, self.kind, behaviour, rng, faults[site], batch_s) for site in own}
-            stages.append(msgspec.structs.replace(stage, sites=own))
-        change = staged_changes.Change(prefix=FOLDER, stages=tuple(stages), stage_s=stage_s, started=WALL)
+            stages.append(msgspec.structs.replace(stage, sites=own, is_brief=stage.is_brief and tries_once))
+        change = staged_changes.Change(
+            prefix=FOLDER, stages=tuple(stages), stage_s=stage_s, started=WALL, tries_once=tries_once
+        )
         self.record, self.now = record.Record(change, 1, 0, False), 0.0
         reached = itertools.accumulate(len(one.sites) for one in planned)
         self.poll_s = [max(2.0, count / controller.SERVERS_PER_S) for count in reached]
@@ -236,11 +251,13 @@ class Change:
         later = len(self.record.change.stages) - self.record.change.stage  # a replacement adds an early stage
         self.now += self.poll_s[max(0, len(self.poll_s) - 1 - later)]
         assert self.now < HORIZON_S, "a change has outlasted all its deadlines"
+        self.offline = {site for site, (start, end, _) in self.absences.items() if start <= self.now < end}
+        self.stopped = {site for site in self.offline if self.absences[site][2]}
         programs = [self.programs[site] for site in sites]
         for one in programs:
             one.run_until(self.now)
         found = [reader for one in programs if one.site not in self.offline for reader in one.list_readers(self.now)]
-        roles = {(one.site, one.name): observations.Role("till") for one in programs if one.is_role}
+        roles = {(one.site, one.name): observations.Role("till", replica_set="till") for one in programs if one.is_role}
         return observations.Observation(
             self.now, found, self.offline, offline_sites=self.offline, roles=roles, stopped=self.stopped
         )
@@ -267,17 +284,25 @@ class Change:
         return verdict
 
     def run(self, last_stage, *, loses_pilot=False):
-        """Return the verdict that has ended the change, or that of `last_stage`."""
+        """Return the verdict that has ended the change, or that of `last_stage` among the planned stages."""
+        later = len(self.record.change.stages) - last_stage
         while True:
             number = self.record.change.stage
             if (verdict := self.begin_stage()) is None:
                 if loses_pilot and number == 1:
-                    self.offline = self.stopped = set(self.record.change.reached_sites)
+                    self.absences |= dict.fromkeys(self.record.change.reached_sites, (self.now, math.inf, True))
                 verdict = self.run_stage()
             if verdict.kind is verdicts.Kind.ABSENT:
                 change = absences.decide(self.record.change, verdict, self.differences, self.offline)
-                self.record, last_stage = msgspec.structs.replace(self.record, change=change), last_stage + 1
-            elif verdict.kind is not verdicts.Kind.PASS or number == last_stage or self.record.change.is_in_last_stage:
+                if isinstance(change, verdicts.Verdict):  # nothing ends a wait for a closed shop in time
+                    return change if change.kind is verdicts.Kind.FAIL else change._replace(kind=verdicts.Kind.TIME_OUT)
+                has_passed = (
+                    verdict.sites != self.record.change.stages[number - 1].sites and self.record.change.is_delivered
+                )
+                if has_passed and len(self.record.change.stages) - number <= later:
+                    return verdict._replace(kind=verdicts.Kind.PASS)
+                self.record = msgspec.structs.replace(self.record, change=change)
+            elif verdict.kind is not verdicts.Kind.PASS or len(self.record.change.stages) - number <= later:
                 return verdict
             else:
                 self.record = self.record.with_change(stage=number + 1, is_delivered=False)
@@ -292,9 +317,7 @@ def count_returns(seeds, sites, stage_s=staged_changes.STAGE_S, *, is_batch=Fals
 
 def count_passes(seeds, sites, draw_behaviour, *, is_batch=False, loses_pilot=False):
     """Return how many wrong changes pass their first stage, or the one that replaces it."""
-    changes = (
-        Change(seed, sites, draw_behaviour, simulated_stages=1 + loses_pilot, is_batch=is_batch) for seed in seeds
-    )
+    changes = (Change(seed, sites, draw_behaviour, simulated_stages=2, is_batch=is_batch) for seed in seeds)
     return sum(one.run(1, loses_pilot=loses_pilot).kind is verdicts.Kind.PASS for one in changes)
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.simulation import stage_verdicts
+from tests.simulation import stage_verdicts, stage_watch
 from tests.support import seeds
 
 
@@ -13,9 +13,16 @@ def numbers(request, record_property):
     return range(first, first + request.param)
 
 
-@pytest.mark.parametrize(("sites", "target"), [(100, 0.005), (1000, 0.025)])
+@pytest.mark.parametrize(("sites", "target"), [(100, 0.005), (1000, 0.005)])
 def test_few_good_changes_go_back(numbers, sites, target):
     assert stage_verdicts.count_returns(numbers, sites) <= target * len(numbers)
+
+
+@pytest.mark.parametrize("restarts_shared_database", [False, True])
+def test_the_watch_takes_hardly_any_good_change_back(numbers, restarts_shared_database):
+    few = numbers[: len(numbers) // 4]
+    returns = sum(stage_watch.goes_back(one, 1000, restarts_shared_database=restarts_shared_database) for one in few)
+    assert returns <= 0.001 * len(few)
 
 
 def test_no_change_that_always_fails_at_the_pilot_passes_its_first_stage(numbers):

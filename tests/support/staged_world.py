@@ -7,6 +7,7 @@ import anyio
 from coordinator.keys import guarded
 from coordinator.keyspace.stages import observations, verdicts
 from coordinator.settings.staged import controller, surveys
+from coordinator.state import holds
 from tests.support import conditions, owned_world, site_world
 from tiercast.api import base, readers, site_values, staged_changes
 from tiercast_core.propagation.keys import reader_table
@@ -55,6 +56,7 @@ class World(site_world.World):
         return observations.Observation(
             requested_at, programs, offline, offline_sites=self.offline, is_system_frozen=surveys.is_system_frozen(ctx),
             invalid_sites=ctx.kv.owned.table_of(folder.encode()).invalid_sites,
+            frozen={one.site for one in ctx.state.holds if one.kind == holds.FREEZE and one.site},
             stopped={f"{site}-a" for site in self.stopped},
         )  # fmt: skip
 

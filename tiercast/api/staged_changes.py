@@ -11,6 +11,7 @@ from tiercast.api import kv, site_values
 from tiercast.common import decoding, limits
 
 STAGES, STAGE_S = ("1", "10%", "rest"), 30.0
+WATCH_S = 600.0
 NO_STAGES = ("none",)
 FIRST_REPORTS = "the first reports"  # what a stage waits for until the programs have been asked
 RUNNING, PASSED, WENT_BACK, STUCK = "running", "passed", "went_back", "stuck"
@@ -86,6 +87,8 @@ class Stage(msgspec.Struct, frozen=True, kw_only=True):
     """When the sites were given the change, in seconds since 1970."""
     left: tuple[str, ...] = ()
     """Those of `sites` that have gone offline with the change before they could confirm it."""
+    is_brief: bool = False
+    """Whether earlier stages try all values and common labels of these sites, whose programs only have to get ready."""
 
 
 class Outcome(msgspec.Struct, frozen=True, kw_only=True):
@@ -121,6 +124,12 @@ class Change(msgspec.Struct, frozen=True, kw_only=True):
     stage_s: float = STAGE_S
     probation_s: float = limits.PROBATION_S
     """For how long a program must run after a restart, if that is longer than `stage_s`."""
+    tries_once: bool = False
+    """Whether only the first replica of a program must run for that time, as with the default stages and time."""
+    watch_s: float = 0.0
+    """For how long the change can still go back after it has passed."""
+    watched_until: float = 0.0
+    """While a change that has passed is being watched, when that ends."""
     auto_revert: bool = True
     expected_s: float = 0.0
     """The least time that all stages take together."""

@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 
 from coordinator.keyspace.stages import metric_vetoes, observations, record, selection
 from tiercast.api import readers, staged_changes
+from tiercast.common import key_names
 from tiercast_core import role
 from tiercast_core.propagation.keys import program_hosts
 
@@ -82,7 +83,7 @@ def take(
     program, process = seen.identify_program, seen.identify_process
     present = [one for one in seen.programs if one.site in differences and not observations.is_job(one)]
     left_out = {*seen.frozen, *seen.invalid_sites}
-    concerned = [one for one in present if one.site not in left_out and _reads_change(one, folder, differences)]
+    concerned = [one for one in present if one.site not in left_out and reads_change(one, folder, differences)]
     reporting = [one for one in concerned if one.state in observations.REPORTING]
     confirming = {process(one) for one in reporting if one.state == readers.CURRENT}
     recovering = {one for one in concerned if _is_recovering(one, failed_changes)}
@@ -146,9 +147,11 @@ def _is_starting(one: readers.Reader) -> bool:
     return crashes < 2 and not one.is_presumed
 
 
-def _reads_change(one: readers.Reader, folder: str, differences: selection.Differences) -> bool:
-    """A program that reads only unchanged keys proves nothing."""
-    return any((folder.encode() + own.name).startswith(one.prefix.encode()) for own in differences[one.site])
+def reads_change(one: readers.Reader, folder: str, differences: selection.Differences) -> bool:
+    """A program that reads only unchanged keys, or ignores the changed ones, proves nothing."""
+    changed = [folder + own.name.decode(errors="replace") for own in differences[one.site]]
+    keys = [key for key in changed if not key_names.is_type_marker(key)]
+    return any(map(one.reads, keys)) if keys and one.uses else any(key.startswith(one.prefix) for key in changed)
 
 
 def _overrides_change(one: readers.Reader, folder: str, differences: selection.Differences) -> bool:

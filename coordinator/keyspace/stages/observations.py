@@ -27,6 +27,7 @@ class Role(NamedTuple):
     identity: str
     give_up_s: float = 0.0
     """For how long `restart_when` may postpone a restart."""
+    replica_set: str = ""
 
 
 class Failure(NamedTuple):
@@ -66,7 +67,9 @@ class Observation(NamedTuple):
     stopped: Collection[str] = ()
     """Those of `offline` that have announced their shutdown."""
     rescued: Mapping[str, str] = frozendict()
-    """Those of `offline` that are connected, but have returned to the earlier values, each with `Trial.rescue`."""
+    """The connected servers that have returned to the earlier values, each with `Trial.rescue`. They count as offline,
+    unless the coordinator has asked for that.
+    """
 
     def role_of(self, one: readers.Reader) -> Role:
         return self.roles.get((one.server, one.role)) or Role(one.role)
@@ -75,6 +78,12 @@ class Observation(NamedTuple):
         if one.role:
             return digest(one.server, self.role_of(one).identity)
         return digest(one.server, one.account, one.program)
+
+    def identify_code(self, one: readers.Reader) -> tuple[object, ...]:
+        """Return a value that is the same for the replicas of a program, at whichever site they run."""
+        if not one.role:
+            return one.prefix, bool(one.server), one.account, one.program
+        return one.prefix, self.role_of(one).replica_set or self.identify_program(one)
 
     def identify_process(self, one: readers.Reader) -> bytes:
         return digest_on_host(self.identify_program(one), one)

@@ -14,6 +14,7 @@ from coordinator.keyspace.sites import sections
 from coordinator.keyspace.stages import proofs, withdrawals
 from coordinator.store import commands, port
 from tiercast.api import staged_changes
+from tiercast_core.propagation.keys import messages
 
 EARLIER: Final = 10  # outcomes of previous changes
 CLIENTS: Final = ""  # the site of the coordinator's clients, which read the base
@@ -68,7 +69,9 @@ class Record(msgspec.Struct, frozen=True):
     """The number of the folder's keys without a lease, after the transaction that has stored this record."""
     has_sections: bool
     digest: bytes = b""
-    """Identifies a repetition of the request. This field and the following ones are emptied when the change ends."""
+    """Identifies a repetition of the request. This field and the following ones are emptied when the change has ended,
+    and is not being watched.
+    """
     new: FolderPatch = FolderPatch()
     old: FolderPatch = FolderPatch()
     witnesses: tuple[Witness, ...] = ()
@@ -100,17 +103,22 @@ class Record(msgspec.Struct, frozen=True):
     """The digests of the witnesses of those changes."""
     authors: dict[bytes, str] = {}
     """The accounts whose values this change has kept from those changes, by the name of the key."""
+    retesting: tuple[str, ...] = ()
+    """During the watch, the sites that give their programs the earlier values."""
 
     @property
-    def trial_sites(self) -> dict[str, int]:
-        """The sites that have the change of an early stage and have not passed it, each with its `deliveries` entry."""
-        change = self.change
-        stages = () if change.is_written else enumerate(zip(change.stages, self.deliveries, strict=False), 1)
-        return {
-            site: first
-            for number, (stage, first) in stages
-            for site in (stage.sites if number == change.stage else stage.left)
-        }
+    def trial_sites(self) -> dict[str, messages.Trial]:
+        """The sites that must be able to undo the change without the coordinator's help, or at its request."""
+        change, found = self.change, dict[str, messages.Trial]()
+        for number, (stage, first) in enumerate(zip(change.stages, self.deliveries, strict=False), 1):
+            unproven = () if change.is_written else stage.sites if number == change.stage else stage.left
+            for phase, sites in (
+                (messages.WATCHED, stage.sites if change.watch_s else ()),
+                (messages.ON_TRIAL, unproven),
+                (messages.RETESTED, [site for site in self.retesting if site in stage.sites]),
+            ):
+                found |= dict.fromkeys(sites, messages.Trial(change.prefix.encode(), first, phase))
+        return found
 
     def with_change(self, **fields: object) -> Record:
         return msgspec.structs.replace(self, change=msgspec.structs.replace(self.change, **fields))
@@ -133,7 +141,7 @@ class Record(msgspec.Struct, frozen=True):
         return msgspec.structs.replace(self, proofs=proofs.add(self.proofs, found))
 
     def ended(self, wall: float, **fields: object) -> Record:
-        change = self.with_change(ended=wall, **fields).change
+        change = self.with_change(ended=wall, watched_until=0.0, **fields).change
         has_gone_back = change.state in {staged_changes.WENT_BACK, staged_changes.ABORTED}
         failed = self.transition.after if self.transition and change.state != staged_changes.PASSED else b""
         return Record(
@@ -172,6 +180,10 @@ class Stored:
     @property
     def is_running(self) -> bool:
         return self.change.state == staged_changes.RUNNING
+
+    @property
+    def is_watched(self) -> bool:
+        return self.change.state == staged_changes.PASSED and bool(self.change.watched_until)
 
     def describe(self) -> staged_changes.Change:
         return (

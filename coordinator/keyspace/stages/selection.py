@@ -15,6 +15,8 @@ import math
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
+import msgspec
+
 from coordinator.keyspace.sites import evaluation, sections
 from tiercast import errors
 from tiercast.api import staged_changes
@@ -23,6 +25,7 @@ from tiercast_core.document import rollout_settings
 
 OWN_SITES: Final = 2  # that the first stage may add for their own values, or a tenth of all sites if that is more
 UNTRIED: Final = "with values that no earlier stage tries"
+MANY_SITES: Final = 30  # with fewer, the second of the default stages has only the sites that try labels
 LABEL_SITES: Final = 5  # that the second stage may have for their labels, or its own size if that is more
 
 
@@ -109,6 +112,23 @@ def choose(  # noqa: PLR0913 the last three only refine the choice
             left = {site: None for site in left if site not in taken}
     rest = tuple(sorted(differences.keys() - taken))
     return (*stages, staged_changes.Stage(selector=rollout_settings.REST, sites=rest))
+
+
+def mark_brief(
+    stages: Sequence[staged_changes.Stage], differences: Differences, labels: Mapping[str, Collection[str]]
+) -> tuple[staged_changes.Stage, ...]:
+    """Mark the stages that try no new value, and no new label that several sites share. `labels` has the sites with
+    programs, which alone can try anything.
+    """
+    sizes = collections.Counter(label for own in labels.values() for label in own)
+    tried, marked = set[object](), []
+    for stage in stages:
+        sites = [site for site in stage.sites if site in labels]
+        own: set[object] = {(one.name, one.value) for kind in {differences[site] for site in sites} for one in kind}
+        own.update(label for site in sites for label in labels[site] if sizes[label] > 1)
+        marked.append(msgspec.structs.replace(stage, is_brief=bool(tried) and own <= tried))
+        tried |= own
+    return tuple(marked)
 
 
 def find_absent_pilots(

@@ -5,7 +5,8 @@ from a status in an early stage and in the last one.
 
 Invariants:
 
-- A witness passes only after it has shown a whole run with the change, and a sign of life at the end of that run.
+- A witness passes only after it has shown a whole run with the change, and a sign of life at the end of that run. If
+  each thing is tried once, a replica of a program that has shown such a run only has to be ready.
 - One failure makes a program suspect. A rejection or a second failure takes the change back, unless the program had the
   same fault with the previous values.
 - An early stage passes only if each of its sites has a witness that has passed, and no witness so far is suspect.
@@ -117,6 +118,10 @@ class StageEvaluator:
         }
         self._own_sites = {*stages[-1].sites, *[record.CLIENTS] * self._is_last} if change.is_delivered else set()
         self._stage_s = change.stage_s if change.is_delivered else 0.0
+        self._is_brief = change.is_delivered and stages[-1].is_brief
+        self._proven: set[tuple[str | None, object]] = set()
+        """The code that has shown a whole run, with its site, or with None for that of an earlier stage."""
+        self._has_followers = False
         self._deadline = now + self._stage_s + GRACE_S
         self._extensions_s: dict[Status, float] = {}
         self._accepted_at: dict[object, float] = {}
@@ -374,19 +379,31 @@ class StageEvaluator:
     def _evaluate_process(self, one: readers.Reader, seen: observations.Observation, now: float) -> Status:
         if obstacle := _find_obstacle(one):
             return obstacle
+        status, due_at = self._evaluate_run(one, seen, now)
+        if self._change.tries_once:
+            code, is_own = seen.identify_code(one), one.site in self._own_sites
+            if status is Status.PASSED and not self._ignores_change(one):
+                self._proven.add((one.site if is_own else None, code))
+            elif (one.site, code) in self._proven or ((None, code) in self._proven and (self._is_brief or not is_own)):
+                self._has_followers |= is_own
+                return Status.PASSED
+        self.due_at = max(self.due_at, due_at)
+        return status
+
+    def _evaluate_run(self, one: readers.Reader, seen: observations.Observation, now: float) -> tuple[Status, float]:
+        """Return whether a process has run with the change for long enough, and else when it will have."""
         unseen_s, is_own = one.age_s if one.is_unobserved and not one.role else 0.0, one.site in self._own_sites
         key = seen.identify_program(one) if one.role else _identify(one)
         accepted_s = seen.requested_at - unseen_s - self._accepted_at.setdefault(key, now - unseen_s)
         after_restart_s = max(self._stage_s, self._change.probation_s)
         up_s = observations.find_uptime_s(one)
         if up_s < seen.requested_at - self._delivered_at[one.site] and up_s - unseen_s < after_restart_s:
-            self.due_at = max(self.due_at, now + after_restart_s - up_s)
-            return Status.RESTARTED
+            return Status.RESTARTED, now + after_restart_s - up_s
         if not is_own or (left_s := (after_restart_s if one.restarts else self._stage_s) - accepted_s) <= 0:
             may_wait = is_own and not self._is_last and now < self._deadline
-            return Status.GROWING if may_wait and one.metrics and one.metrics.is_growing else Status.PASSED
-        self.due_at = max(self.due_at, seen.requested_at + left_s - unseen_s)
-        return Status.ACCEPTED if accepted_s < self._stage_s else Status.RESTARTED
+            return Status.GROWING if may_wait and one.metrics and one.metrics.is_growing else Status.PASSED, -math.inf
+        status = Status.ACCEPTED if accepted_s < self._stage_s else Status.RESTARTED
+        return status, seen.requested_at + left_s - unseen_s
 
     def _extend_deadline(
         self, statuses: _Statuses, programs: _Programs, seen: observations.Observation, now: float
@@ -458,7 +475,7 @@ class StageEvaluator:
         if self._is_last and not is_late and (lacking := [*seen.incomplete, *["clients"] * seen.lacks_clients]):
             return Verdict(Kind.WAIT, f"the reports of {wording.listing(lacking)}")
         has_programs = self._own_sites & {*_sites(statuses), *(one.site for one in seen.programs)}
-        if has_programs and seen.requested_at < self._began_at + self._stage_s:
+        if has_programs and not self._is_brief and seen.requested_at < self._began_at + self._stage_s:
             return Verdict(Kind.WAIT, Status.ACCEPTED.value)
         passed = [one for one in passed if not all(map(self._ignores_change, programs[one.digest]))]
         summary, notes = self._summarise(passed, statuses, seen), self._name_gaps(statuses, programs, seen, now)
@@ -487,9 +504,12 @@ class StageEvaluator:
             return text if count else f"{nobody} confirmed the change"
         sites, is_single = {one.site for one in passed if one.site}, len(passed) == 1
         place = f" at {wording.count(len(sites), 'site')}" if sites else ""
+        health = f"{'was' if is_single else 'were'} healthy for {durations.format_option(self._stage_s)}"
+        if self._has_followers:
+            first = f"the first replica was healthy for {durations.format_option(self._stage_s)}"
+            health = f"{'is' if is_single else 'are'} ready" if self._is_brief else first
         return (
-            f"{wording.count(len(passed), 'program')}{place} {'has' if is_single else 'have'} accepted, and "
-            f"{'was' if is_single else 'were'} healthy for {durations.format_option(self._stage_s)}"
+            f"{wording.count(len(passed), 'program')}{place} {'has' if is_single else 'have'} accepted, and {health}"
             f"{' (including the earlier stages)' * bool(_sites(passed) - self._own_sites)}"
         )
 

@@ -16,7 +16,7 @@ from coordinator.keys import site_changes
 from coordinator.keyspace.stages import absences, observations, progress, record, starts, verdicts
 from coordinator.request import context
 from coordinator.settings import server_readers
-from coordinator.settings.staged import steps, surveys
+from coordinator.settings.staged import steps, surveys, watching
 from tiercast import errors
 from tiercast.api import staged_changes
 from tiercast.common import backoff
@@ -97,7 +97,7 @@ async def follow_writes(ctx: context.RequestContext) -> float | None:
 
 
 def _is_open(stored: record.Stored) -> bool:
-    return stored.is_running or stored.change.has_problem
+    return stored.is_running or stored.is_watched or stored.change.has_problem
 
 
 async def _check_writes(ctx: context.RequestContext, folder: bytes) -> None:
@@ -113,8 +113,8 @@ async def _check_writes(ctx: context.RequestContext, folder: bytes) -> None:
         if held.stored.is_running:
             if ending := held.find_ending():
                 await held.go_back(ending)
-        elif held.stored.change.has_problem and steps.find_disturbance(ctx, held.stored, held.content.base):
-            await held.close_problem()
+        elif _is_open(held.stored) and steps.find_disturbance(ctx, held.stored, held.content.base):
+            await (held.end_watch() if held.stored.is_watched else held.close_problem())
 
 
 # --- programs ---------------------------------------------------------------------------------------------------------
@@ -148,6 +148,7 @@ async def follow_programs(ctx: context.RequestContext) -> None:
 
 def notice_failure(ctx: context.RequestContext, site: str) -> None:
     """Take the hint that a program at a site, or among `record.CLIENTS`, has rejected settings or has failed."""
+    watching.notice_failure(ctx, site)
     for run in ctx.component(_Progress).runs.values():
         change = run.stored.change
         if change.is_in_last_stage if site == record.CLIENTS else site in change.reached_sites:

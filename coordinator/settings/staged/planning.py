@@ -11,7 +11,7 @@ import msgspec
 from coordinator.keys import followers, site_changes
 from coordinator.keyspace import owned_folders
 from coordinator.keyspace.sites import evaluation
-from coordinator.keyspace.stages import baselines, observations, proofs, record, selection
+from coordinator.keyspace.stages import baselines, missed_keys, observations, proofs, record, selection
 from coordinator.request import context
 from coordinator.settings.staged import folders, steps, surveys
 from coordinator.state import keys
@@ -148,7 +148,19 @@ class Planner:
             return _Found(outcome=staged_changes.UNREAD)
         revision, sites = (await ctx.store.scan(keys.LEASE, limit=1)).revision, differences.keys() - {record.CLIENTS}
         seen = await surveys.observe(ctx, surveys.Question(folder, revision, sites, SURVEY_S, includes_clients=True))
-        seen = seen._replace(invalid_sites=outcome.table.invalid_sites)
+        missed_keys.check_site_values(
+            folder, differences, outcome.after.base.values, surveys.list_site_clients(ctx, folder)
+        )
+        found = await self._decide_with_programs(
+            outcome, differences, seen._replace(invalid_sites=outcome.table.invalid_sites)
+        )
+        unused = missed_keys.describe_unused(folder, differences, seen.programs)
+        return msgspec.structs.replace(found, warnings=(*found.warnings, *unused))
+
+    async def _decide_with_programs(
+        self, outcome: evaluation.Outcome, differences: selection.Differences, seen: observations.Observation
+    ) -> staged_changes.Found:
+        ctx, folder, sites = self._ctx, self._folder.decode(), differences.keys() - {record.CLIENTS}
         earlier = steps.keyspace(ctx).owned.staged_changes_of([(self._folder, True)])
         outcomes = (one for stored in earlier if not stored.is_running for one in record.outcomes(stored.change))
         failed_changes = baselines.find_failed_changes(outcomes, ctx.clock.wall())
@@ -162,6 +174,8 @@ class Planner:
                 return _Found(outcome=staged_changes.COLLECTING, expected_s=followers.collecting_s(ctx))
             if baseline.has_failing_program:
                 return _Found(outcome=staged_changes.FAILING)
+            if witnesses := baselines.take(seen._replace(frozen=()), folder, differences).witnesses:
+                _reject_frozen_sites({one.site for one in witnesses})
             absent = {site: one for site, one in conditions.items() if one in baselines.ABSENT}
             self._find_absent_pilots([staged_changes.Stage(selector="", sites=tuple(absent))], conditions)
             return _describe_untried(absent)
@@ -184,7 +198,7 @@ class Planner:
             one
             for one in seen.programs
             if one.site in differences and not observations.is_job(one) and one.state in observations.REPORTING
-            if any((folder.encode() + own.name).startswith(one.prefix.encode()) for own in differences[one.site])
+            if baselines.reads_change(one, folder, differences)
         ]
         own = (one for one in last.record.proofs if one.state == state)
         return any(proofs.covers(one, seen, present, ctx.state.version, ctx.clock.wall()) for one in own)
@@ -223,6 +237,8 @@ class Planner:
     ) -> staged_changes.Change:
         options, matches = self._options, self._match_sites()
         selectors = self._find_usable_selectors() if differences else []
+        if (tries_once := options.requested == record.Requested()) and len(differences) < selection.MANY_SITES:
+            selectors[1:] = ["0"] * len(selectors[1:])
         ready, impaired = baseline.sites(_Condition.READY), baseline.sites(*baselines.IMPAIRED)
         if not (qualified := differences.keys() & ready or differences.keys() & impaired):
             qualified = impaired = differences.keys() & baseline.settling
@@ -230,6 +246,12 @@ class Planner:
         labels = {str(name): site.labels for name, site in sites.items()}
         choose = functools.partial(selection.choose, rank=baseline.rank)
         stages = await anyio.to_thread.run_sync(choose, selectors, matches, differences, ready, impaired, labels)
+        if tries_once:
+            trying = {site: labels[site] for site in differences.keys() & {*ready, *impaired}}
+            stages = await anyio.to_thread.run_sync(selection.mark_brief, stages, differences, trying)
+            stages = tuple(
+                msgspec.structs.replace(one, selector="labels") if one.selector == "0" else one for one in stages
+            )
         first = stages[0]
         for selector, text in self._find_absent_pilots(stages, conditions).items():
             replacement = f"{wording.listing(first.added)} will try it instead"
@@ -248,6 +270,8 @@ class Planner:
             stages=stages,
             stage_s=options.stage_s,
             probation_s=options.probation_s,
+            tries_once=tries_once,
+            watch_s=staged_changes.WATCH_S * (options.auto_revert and not self._ctx.deps.is_quick),
             auto_revert=options.auto_revert,
             left_for_last=left,
             warnings=tuple(self._warnings),
@@ -283,6 +307,13 @@ def _reject_freeze(seen: observations.Observation) -> None:
         raise errors.RefusedError("a staged change cannot start, because the whole system is frozen", hint=hint)
 
 
+def _reject_frozen_sites(sites: Collection[str]) -> None:
+    raise errors.RefusedError(
+        f"no site can try the change, because all with a running program are frozen: {wording.listing(sorted(sites))}",
+        hint="nothing was written; wait until the freeze ends, or write a fix at once with --urgent",
+    )
+
+
 def _has_named_pilot(stage: staged_changes.Stage) -> bool:
     return ":" in stage.selector and len(stage.sites) > len(stage.added)
 
@@ -296,16 +327,22 @@ def _describe_untried(absent: Mapping[str, baselines.Condition]) -> staged_chang
 def _estimate_s(
     change: staged_changes.Change, seen: observations.Observation, witnesses: Collection[record.Witness]
 ) -> float:
-    """Return the least time that the stages take. The replicas that follow the first one take as long again."""
-    digests, times_s = {one.digest for one in witnesses}, dict[str, float]()
+    """Return the least time that the stages take. Unless each thing is tried once, the replicas that follow the first
+    one take as long again.
+    """
+    digests, times_s = {one.digest for one in witnesses}, collections.defaultdict[str, dict[object, float]](dict)
     processes = collections.Counter[bytes]()
     for one in (one for one in seen.programs if seen.identify_program(one) in digests):
         processes[program := seen.identify_program(one)] += 1
         run_s = max(change.stage_s, change.probation_s) if one.restarts or one.role else change.stage_s
-        times_s[one.site] = max(min(processes[program], 2) * run_s, times_s.get(one.site, 0.0))
-    *early, last = (one.sites for one in change.stages)
-    stages = *early, (*last, record.CLIENTS)
-    return sum(max((times_s.get(site, 0.0) for site in sites), default=0.0) for sites in stages)
+        times_s[one.site][seen.identify_code(one)] = run_s * (1 if change.tries_once else min(processes[program], 2))
+    total_s, tried = 0.0, set[object]()
+    for stage in change.stages:
+        sites = *stage.sites, *[record.CLIENTS] * (stage is change.stages[-1])
+        own = [pair for site in sites for pair in times_s[site].items()]
+        total_s += max((run_s for code, run_s in own if not (stage.is_brief and code in tried)), default=0.0)
+        tried.update(code for code, _ in own)
+    return total_s
 
 
 def _group(conditions: Mapping[str, baselines.Condition]) -> dict[str, tuple[str, ...]]:

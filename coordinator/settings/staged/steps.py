@@ -272,7 +272,11 @@ class HeldFolder:
         own = own.with_change(stages=tuple(stages), notes=notes)
         if change.is_in_last_stage:
             present = await anyio.to_thread.run_sync(proofs.digest, self.content)
-            own = own.with_proofs(present, wall := self._ctx.clock.wall()).ended(wall, state=staged_changes.PASSED)
+            own = own.with_proofs(present, wall := self._ctx.clock.wall())
+            if change.watch_s and not find_disturbance(self._ctx, self.running, self.content.base):
+                own = own.with_change(state=staged_changes.PASSED, ended=wall, watched_until=wall + change.watch_s)
+            else:
+                own = own.ended(wall, state=staged_changes.PASSED)
         else:
             own = own.with_change(stage=change.stage + 1, is_delivered=False)
         await self._commit(own, (), self.content)
@@ -281,6 +285,18 @@ class HeldFolder:
     async def replace_pilots(self, change: staged_changes.Change) -> None:
         await self._commit(msgspec.structs.replace(self.running.record, change=change), (), self.content)
         self.events.append((change, change.warnings[-1]))
+
+    async def retest(self, sites: tuple[str, ...]) -> None:
+        """Let these sites of a watched change, and no others, run with the earlier values."""
+        own = self.running.record
+        await self._commit(msgspec.structs.replace(own, retesting=sites), (), self.content)
+        if added := sorted(set(sites).difference(own.retesting)):
+            text = f"programs have failed at {wording.listing(added)}, which briefly tries the earlier values"
+            self.events.append((own.change, text))
+
+    async def end_watch(self) -> None:
+        own = self.running.record
+        await self._commit(own.ended(own.change.ended), (), self.content)
 
     async def forget_return(self) -> None:
         """Record that another change has been written since this one went back."""
@@ -307,9 +323,12 @@ class HeldFolder:
         else:
             ended = await self._write_return(ended, await anyio.to_thread.run_sync(self._release_pilots))
         outcome = "could not go back" if ended.change.state == staged_changes.STUCK else "went back"
-        self.events.append(
-            (ended.change, f"{outcome} in stage {own.change.stage} of {len(own.change.stages)}: {ending.cause}")
+        when = (
+            "during its watch"
+            if own.change.watched_until
+            else f"in stage {own.change.stage} of {len(own.change.stages)}"
         )
+        self.events.append((ended.change, f"{outcome} {when}: {ending.cause}"))
         return ended.change
 
     async def close_problem(self) -> None:

@@ -88,7 +88,9 @@ class _Submission:
         if self._find_running([(folder, True)]):  # the programs may have answered for that change
             return await self.run()
         if found.change is not None:
-            return await self._stage(found.change, new, base, options)
+            staged = await self._stage(found.change, new, base, options)
+            has_started = staged.outcome == staged_changes.STAGED
+            return msgspec.structs.replace(staged, warnings=(*staged.warnings, *found.warnings * has_started))
         return await immediate.write(own, found) if found.outcome in staged_changes.AT_ONCE else found
 
     # --- another change -----------------------------------------------------------------------------------------------

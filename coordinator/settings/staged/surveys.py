@@ -13,7 +13,7 @@ from tiercast.api import readers
 from tiercast.common import key_names
 from tiercast_core import names
 from tiercast_core.document import expansion, published_keys, replica_sets
-from tiercast_core.propagation.keys import reader_table
+from tiercast_core.propagation.keys import reader_table, trials
 from tiercast_core.support import long_work
 
 
@@ -44,7 +44,7 @@ async def observe(ctx: context.RequestContext, question: Question) -> observatio
     survey.canary_s = question.canary_s
     await survey.run(requested_at + question.wait_s, server_readers.ROUND_S)
     summary, stopped, rescued = survey.summary(), survey.stopped_servers(), survey.rescued_servers()
-    offline = {*summary.offline_servers, *stopped, *rescued}
+    offline = {*summary.offline_servers, *stopped, *(one for one, cause in rescued.items() if cause != trials.RETEST)}
     programs = [one for one in survey.programs(with_ended=True) if one.server not in offline]
     departures = list(survey.departures())
     if question.includes_clients:
@@ -63,7 +63,9 @@ async def observe(ctx: context.RequestContext, question: Question) -> observatio
         offline_sites=_find_sites_without(ctx, question.folder, question.sites, offline.union(summary.waiting_servers)),
         invalid_sites=ctx.kv.owned.table_of(question.folder.encode()).invalid_sites,
         roles={
-            (server.name, one.name): observations.Role(one.identity, replica_sets.max_postponement_s(one))
+            (server.name, one.name): observations.Role(
+                one.identity, replica_sets.max_postponement_s(one), replica_sets.name_of(ctx.state.expanded, one)
+            )
             for server in survey.servers.values()
             for one in ctx.state.expanded.by_server.get(server.name, ())
             if one.enabled
@@ -110,6 +112,14 @@ async def _list_clients(ctx: context.RequestContext, folder: str, revision: int)
     found = [one for one in table.find(folders, now) if not site_readers.misses_own_values(ctx, one.entry.ack)]
     table.expect((one.entry for one in found), now)
     return [*(one.describe(now) for one in found), *table.find_ended(folder, now)]
+
+
+def list_site_clients(ctx: context.RequestContext, folder: str) -> list[readers.Reader]:
+    """Return the coordinator's running clients that need their site's values, whichever keys they have."""
+    table, now = ctx.component(followers.Reports).table, ctx.clock.monotonic()
+    anything = dict.fromkeys(table.folders(folder), reader_table.FolderSummary(0, 0, 0))
+    found = (one for one in table.find(anything, now) if one.entry.ack.needs_site)
+    return [one.describe(now) for one in found if not (one.entry.connection and one.entry.connection.has_ended)]
 
 
 async def find_differences(outcome: evaluation.Outcome) -> selection.Differences:

@@ -31,7 +31,7 @@ class TrialGuard:
         await copy.loaded.wait()
         began_at = self._now()
         while True:
-            if copy.verified is None or all(one.rescue for one in copy.trials):
+            if copy.verified is None or not any(one.is_at_risk for one in copy.trials):
                 await copy.change_event.wait()
                 continue
             due_at = max(copy.verified.confirmed, began_at) + limits.TRIAL_SILENCE_S + heartbeat_s()
@@ -48,7 +48,8 @@ class TrialGuard:
         return msgspec.structs.replace(response, is_stopping=self._said_goodbye is not None, rescue=rescue)
 
     def owes_goodbye(self) -> bool:
-        return self._said_goodbye is None and (bool(self._copy.trials) or self._now() < self._watched_until)
+        is_on_trial = any(one.is_at_risk for one in self._copy.trials)
+        return self._said_goodbye is None and (is_on_trial or self._now() < self._watched_until)
 
     async def say_goodbye(self, announce: Callable[[], Awaitable[object]]) -> None:
         """Announce the shutdown while the site's relay still runs. `announce` makes the coordinator ask this site."""

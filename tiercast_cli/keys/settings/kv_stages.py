@@ -125,9 +125,10 @@ def _describe_stages(change: staged_changes.Change) -> Iterator[str]:
     time = durations.format_option(change.stage_s)
     for number, one in enumerate(change.stages, 1):
         chosen = [site for site in one.sites if site not in one.added]
-        receivers = [_list_sites(chosen)] if chosen else []
+        receivers, length = [_list_sites(chosen)] if chosen else [], "until ready" if one.is_brief else time
         receivers += ["all other programs"] if number == len(change.stages) else []
-        yield f"stage {number} of {len(change.stages)} ({one.selector}, {time}): {' and '.join(receivers) or 'no site'}"
+        who = " and ".join(receivers) or "no site"
+        yield f"stage {number} of {len(change.stages)} ({one.selector}, {length}): {who}"
         if one.added:
             yield f"added to stage {number}, to try values that would otherwise be untried: {_list_sites(one.added)}"
     for cause, sites in change.left_for_last.items():
@@ -244,6 +245,9 @@ def _print_end(console: session.Session, change: staged_changes.Change, say: Cal
 def _describe_end(change: staged_changes.Change) -> Iterator[str]:
     if change.state == staged_changes.PASSED:
         yield from change.notes if change.stages else ("the change has passed",)
+        if change.watched_until:
+            time = durations.format_option(change.watch_s)
+            yield f"the coordinator watches the change for {time}, and takes it back if programs fail because of it"
     elif not change.stages:
         yield f"the change {_ENDINGS.get(change.state, change.state)}: {change.cause}"
     else:

@@ -41,7 +41,8 @@ class TrialFile:
     def advancing(self, old: snapshot.Snapshot | None, new: snapshot.Snapshot | None) -> Iterator[None]:
         """Cover the block that stores `new`. Raises `OSError` if a trial that begins cannot be recorded."""
         following = () if new is None else trials.follow(self.trials, old, new)
-        if begun := tuple(one for one in following if one not in self.trials):
+        known = {one.listed.first for one in self.trials}
+        if begun := tuple(one for one in following if one.listed.first not in known):
             self._write(self.trials + begun)
         yield
         if any(one not in following for one in self.trials):

@@ -50,11 +50,16 @@ class Withdrawal(msgspec.Struct, frozen=True, array_like=True):
     end: int
 
 
+ON_TRIAL, WATCHED, RETESTED = range(3)
+"""The phases of a `Trial`. Its site has yet to pass, may still be asked to undo the change, or must undo it."""
+
+
 class Trial(msgspec.Struct, frozen=True, array_like=True):
-    """Since the store revision `first`, a site has had values of an early stage that it has not passed yet."""
+    """Since the store revision `first`, a site has had the values of a staged change that can still go back."""
 
     folder: bytes
     first: int
+    phase: int = ON_TRIAL
 
 
 class SiteKeyDigests(msgspec.Struct, frozen=True, array_like=True):

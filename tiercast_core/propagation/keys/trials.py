@@ -2,11 +2,12 @@
 
 The signed head lists the folders on trial. When a trial begins, the server records the entries that it replaces. A
 *rescue* shows those entries to the programs again, while the verified copy stays as the coordinator has signed it.
+During the watch of a change that has passed, the coordinator can ask for the same as a *retest*.
 
 Invariants:
 
-- A trial has an effect only while the stored head lists it, so values that have passed never expire.
-- A rescue lasts until its trial ends, because the same values would cut the server off again.
+- A server rescues itself only until its site has passed its stage, so values that have passed never expire.
+- A rescue lasts until then, because the same values would cut the server off again.
 - A rescue never undoes a later write.
 """
 
@@ -19,6 +20,7 @@ from tiercast_core.propagation.keys import hash_tree, messages, snapshot
 
 CUT_OFF: Final = "cut_off"
 CRASHED: Final = "crashed"
+RETEST: Final = "retest"
 
 
 class Replaced(msgspec.Struct, frozen=True, array_like=True):
@@ -35,6 +37,11 @@ class Trial(msgspec.Struct, frozen=True, array_like=True):
     rescue: str = ""
     """Why the server has returned to the earlier values, if it has."""
 
+    @property
+    def is_at_risk(self) -> bool:
+        """Whether silence or a crash would cause a rescue."""
+        return self.listed.phase == messages.ON_TRIAL and not self.rescue
+
 
 class Stored(msgspec.Struct, frozen=True, array_like=True):
     boot: str
@@ -43,18 +50,30 @@ class Stored(msgspec.Struct, frozen=True, array_like=True):
 
 
 def keep_listed(trials: Iterable[Trial], current: snapshot.Snapshot | None) -> tuple[Trial, ...]:
+    """Return the trials that a head lists, in the phases that it gives them."""
     if current is None:
         return ()
-    return tuple(one for one in trials if one.generation == current.generation and one.listed in current.head.trials)
+    listed = {(current.generation, one.folder, one.first): one for one in current.head.trials}
+    pairs = ((one, listed.get((one.generation, one.listed.folder, one.listed.first))) for one in trials)
+    return tuple(
+        one
+        if new == one.listed
+        else Trial(one.generation, new, one.replaced, RETEST * (new.phase == messages.RETESTED))
+        for one, new in pairs
+        if new is not None
+    )
 
 
 def follow(trials: tuple[Trial, ...], old: snapshot.Snapshot | None, new: snapshot.Snapshot) -> tuple[Trial, ...]:
     """Return the trials of `new`, given those of `old`. A server without earlier values has nothing to return to."""
     kept = keep_listed(trials, new)
     begun = set(new.head.trials).difference(one.listed for one in kept)
+    if old is not None:
+        begun = {one for one in begun if one.first > old.revision or old.generation != new.generation}
     if old is None or not begun:
         return kept
-    earlier = _undo(trials, old)  # one change can replace another, whose values have never been proven
+    unproven = (one for one in trials if one.listed.phase == messages.ON_TRIAL)  # one change can replace another
+    earlier = _undo(unproven, old)
     changes = [one for one in snapshot.changes(earlier.trees, new.trees) if one[0].startswith(tuple(old.trees))]
     for listed in sorted(begun, key=lambda one: one.folder):
         own = ((key, entry) for key, entry in changes if key.startswith(listed.folder))
@@ -64,7 +83,7 @@ def follow(trials: tuple[Trial, ...], old: snapshot.Snapshot | None, new: snapsh
 
 
 def rescue(trials: Iterable[Trial], cause: str) -> tuple[Trial, ...]:
-    return tuple(msgspec.structs.replace(one, rescue=one.rescue or cause) for one in trials)
+    return tuple(msgspec.structs.replace(one, rescue=cause) if one.is_at_risk else one for one in trials)
 
 
 def resume(stored: Stored, current: snapshot.Snapshot | None, boot: str) -> tuple[Trial, ...]:

@@ -5,6 +5,7 @@ import pytest
 
 from coordinator.keyspace.stages import absences, record, selection, verdicts
 from tiercast.api import staged_changes
+from tiercast_core.propagation.keys import messages
 
 SITES = "b1", "b2", "b3", "b4", "b5", "b6"
 WAIT, FAIL = verdicts.Kind.WAIT, verdicts.Kind.FAIL
@@ -29,6 +30,13 @@ def decide(change, silent="", stopped="", offline=(), **values):
     return absences.decide(change, absence, differences(**values), {*sites, *offline})
 
 
+def on_trial(change, *deliveries):
+    found = record.Record(
+        msgspec.structs.replace(change, watch_s=600.0), 1, 0, False, deliveries=deliveries
+    ).trial_sites
+    return {site: one.first for site, one in found.items() if one.phase == messages.ON_TRIAL}
+
+
 def sites(change):
     return [" ".join(one.sites) for one in change.stages]
 
@@ -51,7 +59,7 @@ def test_no_further_site_gets_a_value_whose_only_pilot_has_fallen_silent():
 def test_a_pilot_that_shuts_down_is_replaced_once_and_stays_on_trial():
     second = msgspec.structs.replace(decide(change_in("b1"), stopped="b1"), is_delivered=True)
     assert (sites(second), second.stage) == (["b1", "b2", "b3 b4 b5 b6"], 2)
-    assert record.Record(second, 1, 0, False, deliveries=(7, 9)).trial_sites == {"b1": 7, "b2": 9}
+    assert on_trial(second, 7, 9) == {"b1": 7, "b2": 9}
     assert decide(second, stopped="b2").kind is WAIT
 
 
@@ -66,9 +74,6 @@ def test_a_later_stage_is_left_out_if_all_other_sites_are_offline_before_it():
 
 
 def test_only_the_sites_of_an_early_stage_that_has_not_passed_are_on_trial():
-    def on_trial(change, *deliveries):
-        return record.Record(change, 1, 0, False, deliveries=deliveries).trial_sites
-
     assert on_trial(change_in("b1", "b2"), 7, 9) == {"b2": 9}
     assert on_trial(change_in("b1", "b2", is_delivered=False), 7) == {}
     assert on_trial(msgspec.structs.replace(change_in("b1"), stage=2), 7, 9) == {}

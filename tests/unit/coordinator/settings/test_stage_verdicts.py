@@ -17,7 +17,7 @@ POD = readers.Reader(
     prefix=FOLDER, host="pod-1", program="shop", account="shop", pid=1, state="current", running_s=9999.0
 )
 DIFFERENCES = {site: frozenset({selection.Difference(b"tax", b"7", "")}) for site in ("", "b1", "b2", "b3")}
-ROLES = {(f"b{number}-a", "till"): observations.Role("till", 600.0) for number in (1, 2, 3)}
+ROLES = {(f"b{number}-a", "till"): observations.Role("till", 600.0, "till") for number in (1, 2, 3)}
 
 
 def changed(one, **fields):
@@ -37,10 +37,12 @@ def crashed(now, *times, one=ROLE):
 class Stage:
     """A stage of 10 s that begins at the time 0. `sites` has the sites of all stages so far."""
 
-    def __init__(self, *before, is_last=False, sites=("b1",), earlier=(), **servers):
+    def __init__(self, *before, is_last=False, sites=("b1",), earlier=(), tries_once=False, **servers):
         stages = [staged_changes.Stage(selector="1", sites=tuple(one.split())) for one in sites]
+        stages[1:] = (changed(one, is_brief=tries_once) for one in stages[1:])
         stages += [staged_changes.Stage(selector="rest")] * (not is_last)
         change = staged_changes.Change(prefix=FOLDER, stages=tuple(stages), stage=0, stage_s=10.0, earlier=earlier)
+        change = changed(change, tries_once=tries_once)
         self.record, seen = record.Record(change, 1, 0, False), observations.Observation(0.0, before, **servers)
         for number in range(1, len(sites) + 1):
             self.record = self.record.with_change(stage=number, is_delivered=False)
@@ -226,6 +228,46 @@ def test_a_process_without_a_connection_passes_with_its_next_report():
 def test_a_restarted_program_must_last_for_a_minute(at):
     stage = Stage(at(999))
     assert [stage.at(now, at(now)) for now in (1, 60, 61)] == [WAIT, WAIT, PASS]
+
+
+@pytest.mark.parametrize(("tries_once", "times"), [(True, (4, 5)), (False, (4, 5, 64, 65))])
+def test_a_program_that_a_pilot_has_tried_only_has_to_become_ready_by_default(tries_once, times):
+    stage = Stage(ROLE, at_site("b2"), is_last=True, sites=("b1", "b2"), tries_once=tries_once)
+    kinds = [stage.at(now, ROLE, at_site("b2", ready_s=now - 5 if now >= 5 else None)) for now in times]
+    assert (kinds, "are ready" in stage.verdict.text) == ([WAIT] * (len(times) - 1) + [PASS], tries_once)
+
+
+def test_a_program_that_no_pilot_runs_gets_a_whole_trial_in_a_later_stage():
+    stage = Stage(ROLE, at_site("b2", TILL), POD, is_last=True, sites=("b1", "b2"), tries_once=True)
+    assert [stage.at(now, ROLE, at_site("b2", TILL), POD) for now in (0, 9, 10)] == [WAIT, WAIT, PASS]
+
+
+def test_the_replicas_that_follow_the_first_one_only_have_to_become_ready():
+    first, second = (changed(POD, host=host, restarts=True) for host in "ab")
+    stage, queued = (
+        Stage(first, second, is_last=True, tries_once=True),
+        changed(second, state="waiting", awaits_turn=True),
+    )
+    assert [stage.at(0, first, queued), stage.at(60, first, queued), stage.at(62, first, second)] == [WAIT, WAIT, PASS]
+
+
+def test_only_a_stage_without_new_values_and_common_labels_is_brief():
+    stages = [staged_changes.Stage(selector="1", sites=(site,)) for site in ("b1", "b2", "b3")]
+    other = DIFFERENCES | {"b3": frozenset({selection.Difference(b"tax", b"20", "site:b3")})}
+    for differences, labels, wanted in (
+        (DIFFERENCES, {"b1": (), "b2": ("city=bonn",), "b3": ()}, [False, True, True]),
+        (DIFFERENCES, {"b1": (), "b2": ("till=old",), "b3": ("till=old",)}, [False, False, True]),
+        (other, {"b1": (), "b2": (), "b3": ()}, [False, True, False]),
+    ):
+        assert [one.is_brief for one in selection.mark_brief(stages, differences, labels)] == wanted
+
+
+def test_a_program_that_ignores_every_changed_key_is_no_witness():
+    def is_tried(*names):
+        seen = observations.Observation(0.0, (changed(POD, uses=readers.UsedKeys(names=names)),))
+        return baselines.take(seen, FOLDER, DIFFERENCES).has_working_program
+
+    assert (is_tried("tax", "port"), is_tried("taxes", "port")) == (True, False)
 
 
 def test_a_role_that_has_started_just_before_the_change_needs_only_the_stage_time():

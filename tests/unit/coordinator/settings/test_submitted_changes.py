@@ -160,6 +160,37 @@ async def test_a_site_that_is_offline_before_its_stage_waits_for_the_last_one(wo
     assert (await finish(world), sites(world.change)) == ("passed", [["b1"], ["b3"], ["b2", "b4", "b5", "central"]])
 
 
+async def report(world, **fields):
+    ack = readers.Ack(prefix="till/", id="1", number=1, program="shop", host="h", pid=1, revision=10**6, **fields)
+    await world.call(V.KV_ACK, ack)
+
+
+async def test_a_site_value_is_refused_if_a_running_client_there_would_miss_it(world):
+    await world.own({"type": "object"}, {}, prefix="till/")
+    await report(world, needs_site="b2", uses=readers.UsedKeys(names=("banner",)))
+    refusal = await world.start({}, sections={"site:b2": {"banner": "Hello"}}, code="refused")
+    assert "shop on h (account admin) runs at site b2, but would not get" in refusal["detail"]
+    assert (world.change, await world.everywhere("banner")) == (None, ["Welcome"] * 5)
+    await world.start({}, sections={"site:b2": {"paper": "A4"}, "site:b3": {"banner": "Hello"}})
+
+
+async def test_a_change_is_not_written_at_once_if_all_its_readers_are_frozen(world):
+    for site in BRANCHES:
+        await world.call(V.FREEZE, holds.Freeze(seconds=3600.0, message="sale", site=site))
+    assert (
+        "all with a running program are frozen" in (await submit(world, {"till/banner": "Hello"}, "refused"))["detail"]
+    )
+
+
+async def test_a_change_that_has_passed_is_watched_until_the_next_write(world, monkeypatch):
+    monkeypatch.setattr(world.served.ctx, "deps", msgspec.structs.replace(world.served.ctx.deps, is_quick=False))
+    await submit(world, {"till/banner": "Hello"}, stage_s=0.0)
+    assert (await finish(world), world.change.watched_until - world.change.ended) == ("passed", staged_changes.WATCH_S)
+    await world.put("till/banner", "Hi")
+    await conditions.eventually(lambda: not world.change.watched_until)
+    assert (world.change.state, world.served.ctx.kv.owned.staged[b"/kv/till/"].record.old.values) == ("passed", {})
+
+
 async def test_a_freeze_rejects_only_a_change_that_needs_stages(world):
     await world.call(V.FREEZE, holds.Freeze(seconds=3600.0, message="sale"))
     assert "--urgent" in (await submit(world, {"till/banner": "Hello"}, "refused"))["hint"]

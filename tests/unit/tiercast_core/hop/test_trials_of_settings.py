@@ -1,5 +1,6 @@
 """A server undoes the values that its site has on trial, and only those."""
 
+import msgspec
 import pytest
 
 from tests.simulation.published_keys import SIGNER
@@ -34,6 +35,10 @@ class Server:
         source = origin.Origin({"north": (b"/kv/",)}, filter(None, self._entries.values()), self._revision)
         self.copy.offer(source.snapshot("north", self._signer, self.copy.clock.monotonic()))
         await self.copy.store()
+
+    async def enter(self, phase):
+        self._signer.trials = {"north": (msgspec.structs.replace(self._signer.trials["north"][0], phase=phase),)}
+        await self.publish()
 
     @property
     def values(self):
@@ -86,6 +91,24 @@ async def test_a_rescued_server_takes_the_values_once_their_trial_has_ended(serv
     changed = server.copy.change_event
     await server.publish(trial=False)
     assert (server.values, changed.is_set()) == ({"tax": "7", "port": "usb0"}, True)
+
+
+async def test_a_watched_change_is_undone_only_while_the_coordinator_asks_for_that(server):
+    await server.enter(messages.WATCHED)
+    await server.copy.rescue(trials.CUT_OFF)
+    await server.start("second")
+    assert server.values == {"tax": "7", "port": "usb0"}
+    await server.enter(messages.RETESTED)
+    assert server.values == EARLIER
+    await server.enter(messages.WATCHED)
+    assert server.values == {"tax": "7", "port": "usb0"}
+
+
+async def test_a_trial_after_a_watched_change_returns_to_that_change(server):
+    await server.enter(messages.RETESTED)
+    await server.publish(trial=True, tax="8")
+    await server.copy.rescue(trials.CUT_OFF)
+    assert server.values == {"tax": "7", "port": "usb0"}
 
 
 async def test_a_rescue_keeps_later_writes(server):
