@@ -21,6 +21,7 @@ from bench import machine, measures, showing
 from bench.kv import (
     baseline,
     fan_out,
+    folders,
     idle_reports,
     importing,
     load,
@@ -110,6 +111,13 @@ def _count(flag: str, allowed: click.IntRange, default: int, text: str) -> Calla
     help="Measure `kv import` of this many keys instead, and of ten times as many.",
 )
 @click.option(
+    "--folders",
+    "folder_count",
+    type=click.IntRange(4, 4_000),
+    metavar="FOLDERS",
+    help="Measure the first apply of this many folders instead, and how long it delays the writes of other programs.",
+)
+@click.option(
     "--large",
     "large_keys",
     type=click.IntRange(1, 200_000),
@@ -192,7 +200,7 @@ def kv(  # noqa: PLR0913 one for each option
     restart_keys: int | None = None, import_keys: int | None = None, memory_percent: int | None = None,
     stores: Sequence[str] = tuple(python_client.STORES), programs: int | None = None, idle_programs: int | None = None,
     value_sites: int | None = None, large_keys: int | None = None, staged_sites: int | None = None,
-    other_command: str | None = None,
+    other_command: str | None = None, folder_count: int | None = None,
 ) -> int:  # fmt: skip
     """Measure the puts, gets, watches and failover of the key-value store, and compare them with etcd."""
     if compares_clients:
@@ -206,6 +214,7 @@ def kv(  # noqa: PLR0913 one for each option
         (other_command, lambda: baseline.measure(other_command or "", changes)),
         (renders, lambda: render.measure(changes)),
         (programs, lambda: settings.measure_change(programs or 0, changes)),
+        (folder_count, lambda: folders.measure(folder_count or 0)),
         (import_keys, lambda: importing.measure(import_keys or 0)),
     )
     if published or value_sites or staged_sites:
