@@ -75,7 +75,7 @@ def test_a_wait_gives_up_early_only_on_a_program_that_has_disconnected_and_stays
         killed.socket.close()
         moved.socket.close()
         conditions.until(lambda: len(table.connections) == 1)
-        assert set(states().values()) == {"current"}
+        assert states() == {"killed": "silent", "moved": "silent", "slow": "current"}
         moved = report("moved", 2)
         client.put("shop/size", "2")
         assert set(states().values()) == {"waiting"}
