@@ -26,7 +26,7 @@ class World(site_world.World):
         self.offline, self.seen = set(), {site: [] for site in BRANCHES}
         self.stopped = set()
         """The offline sites that have announced their shutdown."""
-        self.reads = "/kv/till/"
+        self.reads, self.ignores_types = "/kv/till/", False
         self.pauses_at = lambda _site, _values: False
         """Whether a till has not answered yet."""
         monkeypatch.setattr(surveys, "observe", self._observe)
@@ -49,6 +49,7 @@ class World(site_world.World):
             state = readers.REJECTED if WRONG in values.values() else readers.CURRENT
             state = readers.WAITING if self.pauses_at(site, values) else state
             place = {"host": f"{site}-a", "server": f"{site}-a", "site": site, "running_s": 1000.0}
+            place["ignores_types"] = self.ignores_types
             programs.append(
                 readers.Reader(prefix=self.reads, program="till", pid=1, state=state, reason=REASON, **place)
             )

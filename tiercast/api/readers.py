@@ -155,11 +155,15 @@ class Ack(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True,
     """Null if any key may have an effect."""
     needs_site: _Name = ""
     """The site of a client of the coordinator that would not start if that site had its own value for a key."""
+    ignores_types: bool = False
+    """Whether the program cannot see the order of the keys, nor which of them are numbers, booleans or mappings."""
 
     def for_previous_release(self) -> "Ack":
         """Leave out the fields that release 0.13.0 rejects."""
         turn = self.turn and msgspec.structs.replace(self.turn, is_worse=False)
-        return msgspec.structs.replace(self, uses=None, needs_site="", end="", metrics=None, turn=turn)
+        return msgspec.structs.replace(
+            self, uses=None, needs_site="", ignores_types=False, end="", metrics=None, turn=turn
+        )
 
     @property
     def awaits_turn(self) -> bool:
@@ -247,6 +251,8 @@ class Reader(msgspec.Struct, frozen=True, kw_only=True):
     """The keys that have any effect on the program, unless that may be true of all."""
     needs_site: str = ""
     """As in `Ack`."""
+    ignores_types: bool | msgspec.UnsetType = msgspec.UNSET
+    """True if the program says so, as in `Ack`."""
 
     def reads(self, key: str) -> bool:
         """Return whether an absolute key may have an effect on the program."""

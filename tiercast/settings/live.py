@@ -54,6 +54,10 @@ _started: "weakref.WeakSet[Settings[Any]]" = weakref.WeakSet()
 class Converter(Protocol[_M_co]):
     """Gives a folder's keys their meaning. The names are relative to the folder."""
 
+    @property
+    def ignores_types(self) -> bool:
+        """The field of the same name in a report."""
+
     def uses(self, name: str) -> bool:
         """Return whether a key has any effect, which may be a rejection."""
 
@@ -159,9 +163,14 @@ class Settings(closable.Closable, Generic[_M]):
         self._warnings: dict[str, object] = {}
         self._on_change: Callable[[_M], object] | None = None
         self._program, uses = program or reports.program_name(), converter.list_used()
-        self._process = ownership.PerProcess(lambda: _Process(client, source, self._program, self._get_status, uses))
+        self._process = ownership.PerProcess(lambda: self._create_process(client, uses))
         self._is_running = False
         super().__init__(client)
+
+    def _create_process(self, client: object, uses: readers.UsedKeys | None) -> _Process:
+        process = _Process(client, self._source, self._program, self._get_status, uses)
+        process.reporter.ignores_types = self._converter.ignores_types
+        return process
 
     @property
     def current(self) -> _M:

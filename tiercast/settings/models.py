@@ -30,6 +30,7 @@ from tiercast.settings import (
 
 _M = TypeVar("_M")
 _UNKNOWN_HINT: Final = "correct the name, or pass ignore_unknown=True if another version of the program needs it"
+_TYPED_DEPTH = 8  # a deeper model is probably recursive
 _CACHED_NAMES: Final = 20_000
 _TYPING: Final = frozenset({"type", "enum", "const", "$ref", "allOf", "anyOf", "oneOf"})
 _NULLS: Final = {"null", "Null", "NULL", "~"}
@@ -118,6 +119,11 @@ class Model(Generic[_M]):
         """The keys that a file or a schema has typed, and that are null."""
         self._last_reading: tuple[Mapping[str, str], dict[str, Any]] | None = None
         """The texts of the last conversion with their first reading, which `warnings` needs too."""
+
+    @functools.cached_property
+    def ignores_types(self) -> bool:
+        """Whether the model gives every key a type and a place of its own."""
+        return _is_fully_typed(self._shape)
 
     def declares(self, name: str) -> bool:
         """Return whether a field takes a key or a secret."""
@@ -242,6 +248,16 @@ class Model(Generic[_M]):
         }
         listed = [f"{what}: {wording.listing(names)}" for what, names in found.items() if names]
         return [*self._library.warnings, *self._notes, *ignored, *listed, *recorded.describe_misfits(loose)]
+
+
+def _is_fully_typed(shape: key_shapes.Shape, depth: int = 0) -> bool:
+    """A mapping keeps the order of its keys, and a field without a type takes the one that the file gave its key."""
+    if not _may_be_folder(shape):
+        return True
+    is_open = shape.is_untyped or shape.allows("") or any("patternProperties" in part for part in shape.parts)
+    if is_open or depth == _TYPED_DEPTH or True in shape.schemas:
+        return False
+    return all(_is_fully_typed(shape.child(name), depth + 1) for name in shape.names)
 
 
 def _is_flat(document: Mapping[str, Any]) -> bool:

@@ -86,6 +86,7 @@ class Reporter:
         self.overridden: dict[str, int | None] = {}
         """The field of `readers.Ack`. It must be set before the status that it belongs to."""
         self.uses: readers.UsedKeys | None = None
+        self.ignores_types = False
         self.find_site: Callable[[], str] | None = None
         """Returns the field `needs_site`. It is called before each report of the thread, until it has succeeded."""
         self._needed_site = ""
@@ -163,7 +164,7 @@ class Reporter:
             secrets=status.secrets, restarts=status.restarts, ready_timeout_s=status.ready_timeout_s,
             staged=status.staged, has_waited=status.has_waited, overridden=self.overridden, end=end,
             metrics=status.metrics, uses=None if is_last else self.uses,
-            needs_site="" if is_last else self._needed_site,
+            needs_site="" if is_last else self._needed_site, ignores_types=self.ignores_types and not is_last,
         )  # fmt: skip
 
     def _look_up_site(self) -> None:

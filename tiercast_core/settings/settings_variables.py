@@ -46,6 +46,8 @@ class UnusableError(errors.UsageError):
 class Converter(abc.ABC):
     """A `live.Converter` from keys to environment variables."""
 
+    ignores_types = False
+
     def uses(self, name: str) -> bool:
         return not key_names.is_type_marker(name)
 
@@ -77,6 +79,8 @@ class Converter(abc.ABC):
 
 class Variables(Converter):
     """Gives each key a variable of its own, unless the key is null."""
+
+    ignores_types = True
 
     def __init__(self, name_prefix: str, separator: str = "_", *, keeps_names: bool = False) -> None:
         self._name_prefix, self._separator, self._keeps_names = name_prefix, separator, keeps_names

@@ -11,12 +11,12 @@ import msgspec
 from coordinator.keys import followers, site_changes
 from coordinator.keyspace import owned_folders
 from coordinator.keyspace.sites import evaluation
-from coordinator.keyspace.stages import baselines, missed_keys, observations, proofs, record, selection
+from coordinator.keyspace.stages import baselines, missed_keys, observations, proofs, record, retypes, selection
 from coordinator.request import context
 from coordinator.settings.staged import folders, steps, surveys
 from coordinator.state import keys
 from tiercast import errors
-from tiercast.api import staged_changes
+from tiercast.api import readers, staged_changes
 from tiercast.common import limits, wording
 from tiercast_core.document import rollout_settings, topology, upward_keys
 
@@ -180,26 +180,24 @@ class Planner:
             self._find_absent_pilots([staged_changes.Stage(selector="", sites=tuple(absent))], conditions)
             return _describe_untried(absent)
         _reject_freeze(seen)
-        if not self._options.wants_trial and await self._is_proven(outcome, seen, differences):
+        present, is_complete = _list_present(folder, seen, differences), not (seen.incomplete or seen.lacks_clients)
+        may_skip = is_complete and not self._options.wants_trial
+        if may_skip and await anyio.to_thread.run_sync(retypes.is_unnoticed, outcome, present):
+            return _Found(outcome=staged_changes.UNREAD)
+        if may_skip and await self._is_proven(outcome, seen, present):
             return _Found(outcome=staged_changes.PROVEN)
         change = await self._plan_stages({site: differences[site] for site in sites}, baseline, conditions)
         expected_s = _estimate_s(change, seen, baseline.witnesses)
         return _Found(outcome=staged_changes.STAGED, change=msgspec.structs.replace(change, expected_s=expected_s))
 
     async def _is_proven(
-        self, outcome: evaluation.Outcome, seen: observations.Observation, differences: selection.Differences
+        self, outcome: evaluation.Outcome, seen: observations.Observation, present: Collection[readers.Reader]
     ) -> bool:
         """Return whether the folder returns to a state with which all programs that it concerns have run well."""
-        ctx, folder = self._ctx, self._folder.decode()
+        ctx = self._ctx
         if (last := steps.keyspace(ctx).owned.staged.get(self._folder)) is None or not last.record.proofs:
             return False
         state = await anyio.to_thread.run_sync(proofs.digest, outcome.after)
-        present = [
-            one
-            for one in seen.programs
-            if one.site in differences and not observations.is_job(one) and one.state in observations.REPORTING
-            if baselines.reads_change(one, folder, differences)
-        ]
         own = (one for one in last.record.proofs if one.state == state)
         return any(proofs.covers(one, seen, present, ctx.state.version, ctx.clock.wall()) for one in own)
 
@@ -299,6 +297,18 @@ class Planner:
                 hint = "nothing was written; wait for these sites, or let others try it with --no-require-pilot"
                 raise errors.RefusedError(found[selector], hint=hint)
         return found
+
+
+def _list_present(
+    folder: str, seen: observations.Observation, differences: selection.Differences
+) -> list[readers.Reader]:
+    """Return the processes that read any of the changed keys."""
+    return [
+        one
+        for one in seen.programs
+        if one.site in differences and not observations.is_job(one) and one.state in observations.REPORTING
+        if baselines.reads_change(one, folder, differences)
+    ]
 
 
 def _reject_freeze(seen: observations.Observation) -> None:

@@ -517,6 +517,7 @@ class RoleSettings:
             rejected=latest.revision if reason else 0,
             reason=_fit(reason or fallback.suspicion),
             overridden=self._overrides.found,
+            ignores_types=_choose_converter(self._control.current()).ignores_types,
             postponed="" if reason else _fit(fallback.experiment.suspicion or self._turns.postponed or self._postponed),
             metrics=self._metrics.summarize(),
         )

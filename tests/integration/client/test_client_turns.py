@@ -8,6 +8,7 @@ import os
 import subprocess
 import sys
 import threading
+import typing
 
 import pytest
 
@@ -348,3 +349,15 @@ def test_an_urgent_write_reaches_all_processes_without_the_values_on_trial(folde
         folder.system.request(V.KV_STAGE, staged_changes.NewChange(writes=(switch,), urgent=True))
         conditions.until(lambda: all(own[-1:] == [Shop("old", "closed", "yes")] for own in seen), "all have the write")
     assert [one for own in seen for one in own if one.mode == "untried"] == [Shop("untried", "", "yes")]
+
+
+@pytest.mark.parametrize(
+    ("kind", "ignores_types"),
+    [(int, True), (str | None, True), (Shop | None, True), (typing.Any, False), (dict[str, int], False)],
+)
+def test_a_client_reports_whether_its_model_ignores_types_and_order(folder, kind, ignores_types):
+    model = dataclasses.make_dataclass("Model", [("mode", str), ("retired", str), ("more", kind, None)])
+    with folder.system.client().settings(folder.prefix, model):
+        folder.await_readers(current=1)
+        (found,) = folder.system.request(V.KV_READERS, readers.ListReaders(prefix=folder.prefix))["readers"]
+    assert found.get("ignores_types", False) is ignores_types

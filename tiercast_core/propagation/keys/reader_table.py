@@ -196,6 +196,7 @@ class Found(NamedTuple):
             awaits_turn=ack.awaits_turn, ready_timeout_s=ack.ready_timeout_s,
             uses=ack.uses or msgspec.UNSET, needs_site=ack.needs_site,
             overridden=overridden or msgspec.UNSET, metrics=ack.metrics or msgspec.UNSET,
+            ignores_types=ack.ignores_types or msgspec.UNSET,
         )  # fmt: skip
 
 

@@ -284,3 +284,19 @@ async def test_an_apply_plans_again_if_a_change_goes_back_after_its_plan(world, 
 async def test_only_the_second_put_in_a_row_says_how_to_change_keys_together(world):
     results = [await kv(world, f"put till/{words}") for words in ("banner Hello", "tills 3", "printer/port usb1")]
     assert ["`tiercast kv apply FILE till/`" in one.stderr for one in results] == [False, True, False]
+
+
+@pytest.mark.parametrize(
+    ("text", "ignores_types", "is_tried"),
+    [
+        ("b: 'null'\na: '1'", True, False),
+        ("b: 'null'\na: '1'", False, True),
+        ("a: 1\nb: null", True, True),
+        ("a: '2'\nb: 'null'", True, True),
+    ],
+)
+async def test_only_types_and_order_that_no_program_notices_need_no_trial(world, text, ignores_types, is_tried):
+    world.reads, world.ignores_types = "/kv/flags/", ignores_types
+    assert (await world.kv_apply("a: 1\nb: 'null'", None, "--urgent", schema=None, prefix="flags/")).exit == 0
+    done = await world.kv_apply(text, None, schema=None, prefix="flags/")
+    assert (done.exit, "no changes" in done.out, "trying the change" in done.stderr) == (0, False, is_tried)
