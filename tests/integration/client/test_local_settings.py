@@ -142,8 +142,10 @@ def test_an_agent_that_refuses_reports_gets_one_report_for_each_change_and_cause
         for price in (11, 12):
             agent.await_ack(revision=revisions[-1])
             revisions.append(agent.publish(price))
-        agent.await_ack(revision=revisions[-1])
-        assert ([ack.revision for ack in agent.acks], settings.error, caplog.messages) == (revisions, None, [])
+        conditions.until(lambda: len(agent.acks) >= 2 * len(revisions))
+        full, reduced = agent.acks[::2], agent.acks[1::2]  # the cause could be a field that the previous release lacks
+        assert reduced == [ack.for_previous_release() for ack in full]
+        assert ([ack.revision for ack in full], settings.error, caplog.messages) == (revisions, None, [])
 
 
 @dataclasses.dataclass
