@@ -2,9 +2,10 @@
 
 from typing import Any
 
+from tiercast import errors
 from tiercast.api import kv
 from tiercast.common import key_names, key_secrets, key_types
-from tiercast.connection import key_requests
+from tiercast.connection import api_client, key_requests
 from tiercast_cli.console import session
 
 
@@ -15,7 +16,13 @@ def plan_retyping(console: session.Session, key: bytes, target: kv.HistoryEntry)
         return []
     folder = name[: name.rfind("/") + 1]
     wanted = {"key": folder + key_names.TYPE_MARKER, "prefix": True}
-    found = key_requests.read_all_blocking(console.client(), wanted).types or ()
+    try:
+        found = key_requests.read_all_blocking(console.client(), wanted).types or ()
+    except errors.TiercastError as error:
+        if api_client.code_of(error) != errors.NotAllowedError.code:
+            raise
+        console.message("warning: the token cannot read the types of the key's folder, so the key keeps its type")
+        return []
     stored = {item.key: item.mod_revision for item in found if not key_secrets.is_marker(item.key)}
     if key_types.Types(stored).type_of(name, text) == key_types.NULL:
         return []

@@ -1,5 +1,6 @@
 """A value keeps the type and the place that it has in the applied file."""
 
+import functools
 import json
 import random
 from typing import Any
@@ -119,6 +120,14 @@ async def test_the_revert_of_one_key_restores_a_null_as_a_null_and_a_text_as_a_t
         await apply(world, f"proxy: {text}\nport: '1'\n")
     await run(world, "revert", "shop/proxy", "--yes")
     assert to_json(await read(world)) == f'{{"proxy":{earlier},"port":"1"}}'
+
+
+async def test_a_token_for_one_key_can_revert_it_to_null(world, monkeypatch):
+    await apply(world, "proxy: null\n")
+    await run(world, "put", "shop/proxy", "a")
+    monkeypatch.setattr(world, "ask", functools.partial(world.ask, token=await world.account("ci", "kv:shop/proxy:rw")))
+    await run(world, "revert", "shop/proxy", "--yes")
+    assert to_json(await read(world)) == '{"proxy":null}'
 
 
 async def test_the_schema_types_keys_that_the_file_lacks(world, tmp_path):
