@@ -53,9 +53,9 @@ class Fleet:
                 self.started[site] = now
             if not (failed or self.watch.is_busy or now % QUIET_S == 0):
                 continue
-            asked = {*self.watch.list_sites(), *failed, *self.fields}
+            surveyed = {*self.watch.list_sites(), *failed, *self.fields}
             rescued = {f"{site}-a": trials.RETEST for site in self.undone}
-            programs = [*(self._read(site, now) for site in sorted(asked)), *self.clients]
+            programs = [*(self._read(site, now) for site in sorted(surveyed)), *self.clients]
             self.verdict = self.watch.observe(observations.Observation(now, programs, rescued=rescued), now)
             if self.verdict:
                 return now

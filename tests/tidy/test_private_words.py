@@ -18,7 +18,7 @@ LIMITS = {
     "knock/knocks/knocked": 0, "look/looks/looking": 38, "mend/mended": 0, "news": 1, "office": 3,
     "outlook": 2, "overtaken": 8, "picture": 9, "remark/remarks": 35, "said": 15,
     "seat/seats/seated/seating": 14, "setback/setbacks": 14, "shelf": 20, "spot/spots": 4, "standing": 0,
-    "stranger/strangers": 10, "talk": 5, "told": 115, "town/towns": 0, "trial": 45, "trouble/troubles": 23,
+    "stranger/strangers": 10, "talk": 5, "told": 115, "town/towns": 0, "trouble/troubles": 23,
     "way/ways": 56,
 }  # fmt: skip
 """The forms of each word, and how often they may occur together."""

@@ -21,7 +21,7 @@ class TrialGuard:
     def __init__(self, copy: replica.Replica) -> None:
         self._copy, self._now = copy, copy.clock.monotonic
         self._watched_until = -math.inf
-        self._said_goodbye: anyio.Event | None = None
+        self._goodbye_sent: anyio.Event | None = None
 
     async def run(self, heartbeat_s: Callable[[], float]) -> None:
         """Give up the trials once the coordinator has not confirmed the keys for too long. A connection to the site's
@@ -41,21 +41,21 @@ class TrialGuard:
         """Add what the coordinator must know about the server itself to a list of its programs."""
         if query.canary_s:
             self._watched_until = self._now() + WATCHED_S
-        if self._said_goodbye is not None:
-            self._said_goodbye.set()
+        if self._goodbye_sent is not None:
+            self._goodbye_sent.set()
         own = (one for one in self._copy.trials if reader_table.overlap(one.listed.folder.decode(), query.prefix))
         rescue = max((one.rescue for one in own), default="")
-        return msgspec.structs.replace(response, is_stopping=self._said_goodbye is not None, rescue=rescue)
+        return msgspec.structs.replace(response, is_stopping=self._goodbye_sent is not None, rescue=rescue)
 
     def owes_goodbye(self) -> bool:
         is_on_trial = any(one.is_at_risk for one in self._copy.trials)
-        return self._said_goodbye is None and (is_on_trial or self._now() < self._watched_until)
+        return self._goodbye_sent is None and (is_on_trial or self._now() < self._watched_until)
 
     async def say_goodbye(self, announce: Callable[[], Awaitable[object]]) -> None:
         """Announce the shutdown while the site's relay still runs. `announce` makes the coordinator ask this site."""
-        said = self._said_goodbye = anyio.Event()
+        sent = self._goodbye_sent = anyio.Event()
         await self._copy.note_orderly_stop()
         with anyio.move_on_after(GOODBYE_S):
             await announce()
-            await said.wait()
+            await sent.wait()
             await announce()  # the response shows that the goodbye, which went ahead of this request, has arrived
