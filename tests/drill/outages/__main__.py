@@ -2,7 +2,8 @@
 write, and counts the sites that each one harms.
 
 Needs root. The mechanisms that leave their machines running share five branches, and run together. Those that stop a
-machine take turns in a second system, at the same time. Each system runs in namespaces of its own, which end with it.
+machine take turns in a second system, and four faulty releases of the document in a third. Each system runs in
+namespaces of its own, which end with it.
 The exit code is 1 if fewer changes than `--expect` end well, and 2 if a system could not be set up.
 """
 
@@ -25,7 +26,7 @@ from tests.support import installation
 SETTLE_S = 65.0  # the programs have run with the old values for longer than their probation
 AFTERMATH_S = 30.0  # after the writer has ended
 STOPPED, WENT_BACK, SPREAD = "stopped at one site", "went back unaided", "needs an operator"
-PASSED, FALSE_ALARM = "passed", "did not pass"
+PASSED, FALSE_ALARM, UNREPORTED = "passed", "did not pass", "reported as a success"
 COLUMNS = {
     "name": "Outage", "writer": "Writer", "exit_code": "Exit code", "command_s": "Seconds", "reached": "Sites reached",
     "harmed": "Sites harmed", "keeping": "Sites that keep it", "failed_requests": "Failed requests", "result": "Result",
@@ -43,15 +44,16 @@ def play(fleet, name):
     journals = [[event for at, event in fleet.read_journal(name, site) if at > began_at] for site in fleets.SITES]
     rules = [[event for event in own if event != "harm"] for own in journals]
     harmed, keeping = sum("harm" in own for own in journals), sum(own[-1:] == ["new"] for own in rules)
-    is_stored = fleet.must("kv", "get", f"{name}/RULE").startswith("new")
+    is_stored = fleet.has_stored_new_rule(name)
     if not mechanism.fault:
         result = PASSED if is_stored and keeping == len(journals) and not done.returncode else FALSE_ALARM
     else:
         result = SPREAD if keeping or is_stored else STOPPED if harmed <= 1 else WENT_BACK
+        result = UNREPORTED if mechanism.is_release and result == STOPPED and not done.returncode else result
     requests = (one for site in fleets.SITES for one in list(fleet.requests[name, site]))
     return {
         "name": name,
-        "writer": "`client.put`" if mechanism.is_generated else "`kv apply`",
+        "writer": "`apply`" if mechanism.is_release else "`client.put`" if mechanism.is_generated else "`kv apply`",
         "exit_code": done.returncode,
         "command_s": round(command_s),
         "reached": sum("new" in own for own in rules),
@@ -70,7 +72,7 @@ def run_system(options):
     fleet = fleets.Fleet(options.program, options.system, names, verbose=options.verbose)
     try:
         fleet.start()
-        if mechanisms.ALL[names[0]].stops_machine:
+        if mechanisms.ALL[names[0]].system != "programs":
             for name in names:
                 if rows:
                     fleet.repair(rows[-1]["name"])
@@ -86,8 +88,8 @@ def run_system(options):
 def run_systems(options, root):
     """Return the rows of all systems, in the order of the names."""
     groups = {
-        root / label: [name for name in options.names if mechanisms.ALL[name].stops_machine == stops_machine]
-        for label, stops_machine in (("programs", False), ("machines", True))
+        root / label: [name for name in options.names if mechanisms.ALL[name].system == label]
+        for label in ("programs", "machines", "releases")
     }
     command = [sys.executable, "-m", __package__, "--program", options.program, *["--verbose"] * options.verbose]
     children = []
@@ -110,7 +112,7 @@ def parse_options():
     parser.add_argument("--verbose", action="store_true", help="print every command and its output")
     parser.add_argument("--system", type=pathlib.Path, help=argparse.SUPPRESS)
     options = parser.parse_args()
-    options.names = list(dict.fromkeys(options.names or mechanisms.OUTAGES))
+    options.names = list(dict.fromkeys(options.names or mechanisms.OUTAGES | mechanisms.RELEASES))
     options.program = (options.program or installation.command()).absolute()
     return options
 

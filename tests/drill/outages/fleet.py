@@ -34,12 +34,13 @@ class Fleet(chains.Chain):
         super().__init__(program, root, verbose=verbose)
         del self._environment["TIERCAST_QUICK_READINESS"]
         self._ports = {name: port for port, name in enumerate(names, 8001)}
+        self._releases = {name for name in names if mechanisms.ALL[name].is_release}
         self.requests = {(name, site): [] for name in names for site in SITES}
         """The time of each customer's request, and whether it got the correct response in time."""
 
     def start(self):
         self.start_head_office()
-        for name in self._ports:
+        for name in self._ports.keys() - self._releases:
             self.must(*self.prepare_write(name, "old"))
         self._must_apply()
         for number, site in enumerate(SITES, 2):
@@ -53,7 +54,13 @@ class Fleet(chains.Chain):
         self.wait_until_healthy()
 
     def _must_apply(self):
-        roles = {name: {"type": "process", "params": self._describe_role(name)} for name in self._ports}
+        self.must(*self._prepare_release(), "--wait", "none")
+        time.sleep(3)  # the head office gets a relay, and restarts its web role
+        self.wait_for_head_office()
+
+    def _prepare_release(self, changed=""):
+        """Return the command that applies the document in which only the role `changed` has the new rule."""
+        roles = {name: {"type": "process", "params": self._describe_role(name, changed)} for name in self._ports}
         shop = {"roles": roles, "servers": {"a": {"address": "{var:address}", "roles": list(roles)}}}
         document = {
             "schema": "tiercast/2",
@@ -62,17 +69,18 @@ class Fleet(chains.Chain):
             "sites": {site: {"like": "shop", "variables": {"address": ADDRESSES[site]}} for site in SITES},
         }
         (self.root / "shops.json").write_text(json.dumps(document), encoding="utf-8")
-        self.must("apply", "shops.json", "--yes", "--wait", "none")
-        time.sleep(3)  # the head office gets a relay, and restarts its web role
-        self.wait_for_head_office()
+        return "apply", "shops.json", "--yes"
 
-    def _describe_role(self, name):
+    def _describe_role(self, name, changed):
         port, fault = self._ports[name], mechanisms.ALL[name].fault
+        environment = {"FAULT": fault, "PORT": str(port), "JOURNAL": str(self._journal(name, "{site}"))}
+        if name in self._releases:
+            rule = {"environment": environment | {"RULE": "new" if name == changed else "old"}}
+        else:
+            rule = {"environment": environment, "settings": f"{name}/", "settings_keep_names": True}
         return {
             "command": [os.path.realpath(sys.executable), "-IS", service.__file__],
-            "environment": {"FAULT": fault, "PORT": str(port), "JOURNAL": str(self._journal(name, "{site}"))},
-            "settings": f"{name}/",
-            "settings_keep_names": True,
+            **rule,
             "ready": {"http": {"port": port, "path": "/health"}},
             "metrics": {"port": port},
         }
@@ -88,12 +96,19 @@ class Fleet(chains.Chain):
     def prepare_write(self, name, rule):
         """Return the command that writes the old or the new rule. The old one always comes from a file."""
         mechanism = mechanisms.ALL[name]
+        if mechanism.is_release:
+            return self._prepare_release(name if rule == "new" else "")
         entries = service.LIST_LIMIT * 3 // (2 if rule == "new" else 4) if mechanism.fault == "overflow" else 0
         value = rule + " entry" * entries
         if mechanism.is_generated and rule == "new":
             return "python", "-c", f"import tiercast; tiercast.Client().put('{name}/RULE', '{value}')"
         (self.root / f"{name}.json").write_text(json.dumps({"RULE": value}), encoding="utf-8")
         return "kv", "apply", f"{name}.json", f"{name}/", "--yes"
+
+    def has_stored_new_rule(self, name):
+        if name in self._releases:
+            return '"RULE": "new"' in self.must("show", "active", "--document")
+        return self.must("kv", "get", f"{name}/RULE").startswith("new")
 
     def wait_until_healthy(self):
         def is_healthy():
@@ -104,7 +119,8 @@ class Fleet(chains.Chain):
 
     def repair(self, name):
         """Do what would take a visit to each branch."""
-        self.must(*self.prepare_write(name, "old"), "--urgent", "--no-wait")
+        no_wait = ("--wait", "none") if name in self._releases else ("--no-wait",)
+        self.must(*self.prepare_write(name, "old"), "--urgent", *no_wait)
         for site in SITES:
             commands = f"link set eth0 up\nroute replace default via {service.GATEWAY}\n"
             subprocess.run(["ip", "-netns", f"{site}-a", "-batch", "-"], input=commands, text=True, check=True)

@@ -12,10 +12,13 @@ class Mechanism(NamedTuple):
     """Whether a program writes the value with `client.put`. Otherwise, a user runs `kv apply`."""
     watch_s: float = 200.0
     """The least time from the write to the result."""
+    is_release: bool = False
+    """Whether the rule is in the role's parameters, and a user runs `apply`."""
 
     @property
-    def stops_machine(self):
-        return self.fault in {"unplug", "panic"}
+    def system(self):
+        """The system in which the mechanism runs. Only the mechanisms of `programs` run at the same time."""
+        return "releases" if self.is_release else "machines" if self.fault in {"unplug", "panic"} else "programs"
 
 
 OUTAGES = {
@@ -34,9 +37,19 @@ OUTAGES = {
     "cloudflare-2025-11": Mechanism("overflow", "A list doubles, and exceeds a limit.", is_generated=True),
     "cloudflare-2025-12": Mechanism("fail_28", "28% of the requests fail."),
 }
+RELEASES = {
+    f"release-{name}": Mechanism(fault, summary, watch_s=60, is_release=True)
+    for name, fault, summary in (
+        ("crash", "crash", "The first request crashes the new version."),
+        ("hang", "hang", "The new version never answers."),
+        ("errors", "fail_28", "28% of the requests fail."),
+        ("cut-off", "unplug", "The new version takes its machine's network interface down."),
+    )
+}
 CONTROLS = {
+    "release-harmless": Mechanism("", "A good release, which must reach every site.", watch_s=60, is_release=True),
     "harmless": Mechanism("", "A good change, which must reach every site."),
     "slow": Mechanism("crawl", "Each request takes 3 s, and probes do not wait."),
 }
 """These run only if they are named."""
-ALL = OUTAGES | CONTROLS
+ALL = OUTAGES | RELEASES | CONTROLS

@@ -1,7 +1,8 @@
 """The web service of the drill for outages. It needs only the standard library.
 
-Its folder of settings has the key `rule`, whose first word is `old` or `new`. With the new rule, the service has the
-fault in `FAULT`. It notes each start, and each time that the fault does harm, in the file `JOURNAL`.
+Its folder of settings or its role sets the variable `RULE`, whose first word is `old` or `new`. With the new rule,
+the service has the fault in `FAULT`. It notes each start, and each time that the fault does harm, in the file
+`JOURNAL`.
 """
 
 import collections
@@ -39,6 +40,9 @@ class Service:
         if self._fault == "unplug":
             self._note("harm")
             subprocess.run(["/usr/sbin/ip", "link", "set", "eth0", "down"], check=True)
+        elif self._fault == "hang":
+            self._note("harm")
+            signal.pause()
         elif self._mechanism == "unplug":
             commands = f"link set eth0 up\nroute replace default via {GATEWAY}\n"
             subprocess.run(["/usr/sbin/ip", "-batch", "-"], input=commands, text=True, check=True)
