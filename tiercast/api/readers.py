@@ -39,7 +39,7 @@ class SecretsInUse(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_o
     """The versions in use, by their names in the folder. Null if they are unknown."""
 
 
-class UsedKeys(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
+class UsedKeys(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The keys of a folder that have any effect on a program, by their names in the folder."""
 
     names: Annotated[tuple[_Name, ...], msgspec.Meta(max_length=USED_NAMES)]

@@ -77,7 +77,12 @@ class Plain:
 @pytest.mark.parametrize("allows_empty", [False, True])
 def test_a_folder_without_a_matching_key_counts_as_empty(monkeypatch, allows_empty):
     source = types.SimpleNamespace(
-        prefix="/kv/shop/", send_report=None, allows_empty=allows_empty, starts_empty=False, is_development=False
+        prefix="/kv/shop/",
+        send_report=None,
+        has_secrets=False,
+        allows_empty=allows_empty,
+        starts_empty=False,
+        is_development=False,
     )
     monkeypatch.setattr(live.caches, "Caches", lambda *_: None)
     settings = live.Settings(Plain, source, models.Model(Plain), None)

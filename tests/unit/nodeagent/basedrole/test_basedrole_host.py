@@ -1,5 +1,6 @@
 """A node looks at the health of its roles every second, and does nothing else where it finds no change."""
 
+import types
 from typing import Any, cast
 
 import anyio
@@ -42,7 +43,12 @@ async def test_an_unannounced_change_is_seen_and_a_poll_without_one_costs_no_ste
     monkeypatch.setattr(host, "HEALTH_POLL_S", 0.001)
     quiet, received = Quiet(), list[acks.NodeAck]()
     catalogue = {KIND: role.RoleType(name=KIND, params=role.Params, load=lambda: lambda: quiet)}
-    one = host.Host(catalogue, lambda *_: cast("Any", None), received.append, clock.SystemClock())
+    one = host.Host(
+        catalogue,
+        lambda *_: cast("Any", types.SimpleNamespace(is_on_trial=False)),
+        received.append,
+        clock.SystemClock(),
+    )
     handle, steps = one._machine.handle, list[events.Input]()
 
     def counted(event: events.Input, now: float) -> tuple[events.Output, ...]:
