@@ -27,6 +27,7 @@ from tiercast_core.propagation.keys import program_hosts, trials
 PROOF_S: Final = 20.0  # for which the programs must run with the earlier values
 RETEST_S: Final = 120.0  # after this time without such a run, the failures have another cause
 TOGETHER_S: Final = 20.0  # failures within this time of each other can have a common cause
+SPREAD_S: Final = 15.0  # for such a cause to strike the other sites, before a retest begins
 RETESTS: Final = 3  # sites in one watch, apart from the pilots; a retest takes a change away from a site's customers
 PILOTS: Final = 5  # sites of the first stage that are asked regularly; the others announce their failures
 SAMPLE: Final = 10  # sites of the other stages with which a failure is compared
@@ -135,7 +136,7 @@ class Watch:
             failures = [at for at in self._find_failures(one, seen, now) if not _is_shared(at, elsewhere)]
             if len(failures) < 2 and not (_has_rejected(one) and len(failures) == len(one.failed_ago_s)):
                 continue
-            if others is None:
+            if others is None or (failures and now - failures[0] < SPREAD_S):
                 self._failing.add(site)
             else:
                 pauses_s = (later - earlier for earlier, later in itertools.pairwise(failures))

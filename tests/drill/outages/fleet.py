@@ -34,13 +34,13 @@ class Fleet(chains.Chain):
         super().__init__(program, root, verbose=verbose)
         del self._environment["TIERCAST_QUICK_READINESS"]
         self._ports = {name: port for port, name in enumerate(names, 8001)}
-        self._releases = {name for name in names if mechanisms.ALL[name].is_release}
+        self._released = {name for name in names if mechanisms.ALL[name].is_release}
         self.requests = {(name, site): [] for name in names for site in SITES}
         """The time of each customer's request, and whether it got the correct response in time."""
 
     def start(self):
         self.start_head_office()
-        for name in self._ports.keys() - self._releases:
+        for name in self._ports.keys() - self._released:
             self.must(*self.prepare_write(name, "old"))
         self._must_apply()
         for number, site in enumerate(SITES, 2):
@@ -74,7 +74,7 @@ class Fleet(chains.Chain):
     def _describe_role(self, name, changed):
         port, fault = self._ports[name], mechanisms.ALL[name].fault
         environment = {"FAULT": fault, "PORT": str(port), "JOURNAL": str(self._journal(name, "{site}"))}
-        if name in self._releases:
+        if name in self._released:
             rule = {"environment": environment | {"RULE": "new" if name == changed else "old"}}
         else:
             rule = {"environment": environment, "settings": f"{name}/", "settings_keep_names": True}
@@ -106,7 +106,7 @@ class Fleet(chains.Chain):
         return "kv", "apply", f"{name}.json", f"{name}/", "--yes"
 
     def has_stored_new_rule(self, name):
-        if name in self._releases:
+        if name in self._released:
             return '"RULE": "new"' in self.must("show", "active", "--document")
         return self.must("kv", "get", f"{name}/RULE").startswith("new")
 
@@ -119,7 +119,7 @@ class Fleet(chains.Chain):
 
     def repair(self, name):
         """Do what would take a visit to each branch."""
-        no_wait = ("--wait", "none") if name in self._releases else ("--no-wait",)
+        no_wait = ("--wait", "none") if name in self._released else ("--no-wait",)
         self.must(*self.prepare_write(name, "old"), "--urgent", *no_wait)
         for site in SITES:
             commands = f"link set eth0 up\nroute replace default via {service.GATEWAY}\n"

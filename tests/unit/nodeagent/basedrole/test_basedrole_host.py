@@ -45,7 +45,7 @@ async def test_an_unannounced_change_is_seen_and_a_poll_without_one_costs_no_ste
     catalogue = {KIND: role.RoleType(name=KIND, params=role.Params, load=lambda: lambda: quiet)}
     one = host.Host(
         catalogue,
-        lambda *_: cast("Any", types.SimpleNamespace(is_on_trial=False)),
+        lambda *_: cast("Any", types.SimpleNamespace(is_on_trial=bool)),
         received.append,
         clock.SystemClock(),
     )
