@@ -14,7 +14,8 @@ NOT_FOR_TEAMS = {
     "cfg": "upload diff prepare withdraw migrate confirm maintain end-maintenance freeze thaw upgrade "
     "upgrade-release downgrade notify-test adopt overwrite",
     "system": "state metrics",
-    "kv": "put delete purge txn delivery usage grant keepalive revoke take leases drop-history stage abort",
+    "kv": "put delete purge purge-history txn delivery usage grant keepalive revoke take leases drop-history "
+    "stage abort",
     "servers": "enroll accept expel bundle receipt",
     "join": "create list revoke",
     "exec": "targets start open read input put connect send",

@@ -16,7 +16,7 @@ import dataclasses
 import enum
 import itertools
 import math
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from coordinator.keyspace.stages import metric_vetoes, observations, record, verdicts
@@ -31,6 +31,8 @@ SPREAD_S: Final = 15.0  # for such a cause to strike the other sites, before a r
 RETESTS: Final = 3  # sites in one watch, apart from the pilots; a retest takes a change away from a site's customers
 PILOTS: Final = 5  # sites of the first stage that are asked regularly; the others announce their failures
 SAMPLE: Final = 10  # sites of the other stages with which a failure is compared
+
+_Failures = Mapping[readers.Reader, Sequence[float]]
 
 
 class _Step(enum.Enum):
@@ -82,8 +84,9 @@ class Watch:
 
     def list_sites(self) -> list[str]:
         """Return the sites that the next observation must cover."""
-        samples = (other for site in self._failing for other in self._sample(site))
-        return sorted({*self._pilots[:PILOTS], *self._list_active(), *self._worse, *self._failing, *samples})
+        examined = *self._failing, *self._list_active()
+        samples = (other for site in examined for other in self._sample(site))
+        return sorted({*self._pilots[:PILOTS], *self._worse, *examined, *samples})
 
     def _list_active(self) -> list[str]:
         return [site for site, one in self._retests.items() if one.step in {_Step.EARLIER, _Step.AGAIN}]
@@ -94,22 +97,33 @@ class Watch:
 
     def observe(self, seen: observations.Observation, now: float) -> verdicts.Verdict | None:
         """Return why the change must go back. The observation must cover `list_sites`, and may have further sites."""
+        witnesses = [one for one in seen.programs if seen.identify_program(one) in self._witnesses]
         by_site = collections.defaultdict[str, list[readers.Reader]](list)
-        for one in seen.programs:
-            if seen.identify_program(one) in self._witnesses and not observations.is_job(one):
-                by_site[one.site].append(one)
-        clients = by_site.pop(record.CLIENTS, [])
-        by_site = collections.defaultdict(list, {site: own for site, own in by_site.items() if site in self._stage_of})
-        compared, self._failing = self._failing, set()
-        for site, own in list(by_site.items()):
+        for one in (one for one in witnesses if one.site in self._stage_of and not observations.is_job(one)):
+            by_site[one.site].append(one)
+        failures = {one: self._find_failures(one, seen, now) for own in by_site.values() for one in own}
+        times = {site: [at for one in own for at in failures[one]] for site, own in by_site.items()}
+        compared, self._failing = {*self._failing, *self._list_active()}, set()
+        for site, own in by_site.items():
+            elsewhere = [times[one] for one in self._sample(site) if one in times] if site in compared else []
+            unshared = {one: [at for at in failures[one] if not _is_shared(at, elsewhere)] for one in own}
             self._worse.pop(site, None)
             if worse := next(filter(metric_vetoes.is_worse, own), None):
                 self._worse[site] = worse
             elif site not in self._retests:
-                others = [by_site[one] for one in self._sample(site) if one in by_site] if site in compared else None
-                self._examine(site, own, others, seen, now)
-        for site in self._list_active():
-            self._advance(self._retests[site], by_site[site], seen, now)
+                self._examine(site, unshared, now, is_compared=site in compared)
+        for site in compared.intersection(self._list_active()):
+            retest, elsewhere = self._retests[site], [times[one] for one in self._sample(site) if one in times]
+            program = seen.identify_program(retest.accused)
+            processes = {one: failures[one] for one in by_site[site] if seen.identify_program(one) == program}
+            is_undone = seen.rescued.get(retest.accused.server) == trials.RETEST
+            if retest.step is _Step.EARLIER:
+                self._await_proof(retest, processes, now, is_undone=is_undone)
+            elif is_undone:
+                retest.since = now
+            elif _has_failed_again(retest, processes, elsewhere, now):
+                retest.step = _Step.CONFIRMED
+        clients = (one for one in witnesses if one.site == record.CLIENTS)
         replicas = [one for one in clients if now - one.running_s <= self._delivered_at[-1]]  # not a deployment's
         replicas += by_site[self._sites[0]] if len(self._sites) == 1 else ()
         return self._find_veto() or _find_replicas_veto(replicas, seen)
@@ -120,47 +134,26 @@ class Watch:
         times = (now - own.age_s for own in failures if own.cause != program_hosts.COMPLETED)
         return sorted(at for at in times if at >= self._delivered_at[self._stage_of[one.site]])
 
-    def _examine(
-        self,
-        site: str,
-        programs: Iterable[readers.Reader],
-        others: Sequence[list[readers.Reader]] | None,
-        seen: observations.Observation,
-        now: float,
-    ) -> None:
-        """Begin a retest if a program has failed twice. `others` has the sample of other sites, if they were asked."""
+    def _examine(self, site: str, programs: _Failures, now: float, *, is_compared: bool) -> None:
+        """Begin a retest if a program has failed twice or rejects the change, once other sites have been asked."""
         if site not in self._pilots and len(self._retests.keys() - self._pilots) >= RETESTS:
             return
-        elsewhere = [[at for one in own for at in self._find_failures(one, seen, now)] for own in others or ()]
-        for one in programs:
-            failures = [at for at in self._find_failures(one, seen, now) if not _is_shared(at, elsewhere)]
+        for one, failures in programs.items():
             if len(failures) < 2 and not (_has_rejected(one) and len(failures) == len(one.failed_ago_s)):
                 continue
-            if others is None or (failures and now - failures[0] < SPREAD_S):
+            if not is_compared or (failures and now - failures[0] < SPREAD_S):
                 self._failing.add(site)
             else:
                 pauses_s = (later - earlier for earlier, later in itertools.pairwise(failures))
                 self._retests[site] = _Retest(one, min(pauses_s, default=0.0) > limits.PROBATION_S, now)
             return
 
-    def _advance(
-        self, retest: _Retest, programs: Collection[readers.Reader], seen: observations.Observation, now: float
-    ) -> None:
-        accused, program = retest.accused, seen.identify_program(retest.accused)
-        own = [one for one in programs if seen.identify_program(one) == program]
-        last_failure = max((at for one in own for at in self._find_failures(one, seen, now)), default=-math.inf)
-        is_undone = seen.rescued.get(accused.server) == trials.RETEST
-        if retest.step is _Step.AGAIN:
-            if is_undone:
-                retest.since = now
-            elif last_failure > retest.since or any(map(_has_rejected, own)):
-                retest.step = _Step.CONFIRMED
-            return
-        is_well = is_undone and any(map(_has_confirmed, own))
+    def _await_proof(self, retest: _Retest, processes: _Failures, now: float, *, is_undone: bool) -> None:
+        is_well = is_undone and any(map(_has_confirmed, processes))
         retest.well_since = min(retest.well_since, now) if is_well else math.inf
-        if now - max(retest.well_since, last_failure) >= PROOF_S:
-            is_enough = retest.is_slow and accused.site in self._pilots and len(self._sites) > len(self._pilots)
-            retest.step, retest.since = _Step.CONFIRMED if is_enough else _Step.AGAIN, now
+        if now - max([retest.well_since, *itertools.chain(*processes.values())]) >= PROOF_S:
+            is_pilot = retest.accused.site in self._pilots and len(self._sites) > len(self._pilots)
+            retest.step, retest.since = _Step.CONFIRMED if retest.is_slow and is_pilot else _Step.AGAIN, now
         elif now - retest.since >= RETEST_S:
             retest.step = _Step.CLEARED
 
@@ -169,6 +162,15 @@ class Watch:
         if confirmed.keys().isdisjoint(self._pilots) and len(confirmed | self._worse) < 2:
             return None
         return _go_back(list((confirmed | self._worse).values()))
+
+
+def _has_failed_again(retest: _Retest, processes: _Failures, elsewhere: Sequence[Sequence[float]], now: float) -> bool:
+    """A failure just after the return to the change needs no wait for a common cause to spread."""
+    later = [at for own in processes.values() for at in own if at > retest.since]
+    if not later:
+        return any(map(_has_rejected, processes))
+    own = (at for at in later if not _is_shared(at, elsewhere))
+    return any(at - retest.since <= SPREAD_S or now - at >= SPREAD_S for at in own)
 
 
 def _is_shared(at: float, elsewhere: Sequence[Sequence[float]]) -> bool:
