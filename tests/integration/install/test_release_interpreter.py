@@ -17,7 +17,7 @@ REPLACED = {
     ("tiercast_core/support/syscalls.py", "signal.pidfd_send_signal"),
 }
 """What the release's Python lacks, by the file that makes the system call itself instead."""
-SET_LATER = {("tiercast/settings/reports.py", "sys.last_value")}
+SET_LATER = {("tiercast/settings/process_end.py", "sys.last_value")}
 """What every Python has only after an uncaught exception."""
 PRINT_MISSING = """
 import json, pkgutil, sys
