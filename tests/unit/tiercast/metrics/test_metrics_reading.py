@@ -60,7 +60,7 @@ def read(*parts):
 )
 def test_the_default_output_of_an_exporter_gives_requests_errors_and_durations(name, requests, spent_s):
     reading = read(OK, (EXPORTERS / f"{name}.txt").read_bytes())
-    assert reading == (pytest.approx((requests, 3, requests, spent_s), abs=0.0001), "")
+    assert reading == comparison.Reading(pytest.approx((requests, 3, requests, spent_s), abs=0.0001))
 
 
 def test_metrics_without_durations_give_the_errors_and_name_the_gap():
@@ -77,11 +77,11 @@ def test_the_names_of_spring_are_read_without_its_other_timers(end):
         labels = f'{{exception="none",method="GET",status="{status}",uri="{uri}"{end}'
         values = {"count": count, "sum": sum_s, "max": 99}
         lines += (f"http_server_requests_seconds_{kind}{labels}{value}" for kind, value in values.items())
-    assert read(OK, "\r\n".join(lines).encode()) == ((10, 1, 10, 3), "")
+    assert read(OK, "\r\n".join(lines).encode()) == comparison.Reading((10, 1, 10, 3))
 
 
 def test_a_declared_metric_without_samples_means_no_request():
-    assert read(OK, b"# TYPE http_request_duration_seconds histogram\n") == (comparison.Traffic(), "")
+    assert read(OK, b"# TYPE http_request_duration_seconds histogram\n") == comparison.Reading(comparison.Traffic())
 
 
 @pytest.mark.parametrize(
