@@ -238,6 +238,8 @@ def _print_end(console: session.Session, change: staged_changes.Change, say: Cal
     if change.state in {staged_changes.WENT_BACK, staged_changes.REJECTED} and change.has_timed_out:
         _warn_of_unconfirmed(console, change)
         console.message(f"hint: `tiercast kv readers {_name(change.prefix)}` shows the state of the programs")
+    elif change.state == staged_changes.WENT_BACK and not change.reason:  # no program has complained
+        console.message("hint: find out whether the change has caused this, and then run the command again")
     elif change.state in _ADVICE:
         console.message(f"hint: {_ADVICE[change.state]}")
 

@@ -96,6 +96,16 @@ async def test_a_wrong_value_stops_at_the_pilot_and_a_revert_in_git_closes_the_p
     assert problems(world) == []
 
 
+async def test_no_hint_suggests_an_urgent_write_of_a_value_whose_pilot_has_fallen_silent(world, monkeypatch):
+    monkeypatch.setattr(limits, "TRIAL_SILENCE_S", 0.0)
+    pause_at(world, "b1", banner="Hello")
+    async with world.command(HELLO, SECTIONS, *STAGES) as results:
+        await world.reach(1)
+        world.offline = {"b1"}
+    (hint,) = (line for line in results[0].stderr.splitlines() if line.startswith("hint:"))
+    assert (results[0].exit, "--urgent" in hint) == (5, False)
+
+
 async def test_a_wrong_value_of_another_country_is_tried_in_the_first_stage(world):
     done = await world.kv_apply(HELLO, SECTIONS.replace("20", WRONG), *STAGES)
     assert (done.exit, world.change.stage, world.change.reached_sites) == (5, 1, ["b1", "b3"])
