@@ -1,6 +1,7 @@
 """Selects the system to connect to from options, environment variables and the contexts file."""
 
 import pathlib
+import re
 from collections.abc import Mapping
 
 import msgspec
@@ -10,6 +11,8 @@ from tiercast.common import redaction, settings
 from tiercast.connection import contexts, dev_servers, known_addresses, pem
 
 SERVER, CA, TOKEN = "TIERCAST_SERVER", "TIERCAST_CA", "TIERCAST_TOKEN"
+_CERTIFICATE = re.compile(r"-----BEGIN CERTIFICATE-----([A-Za-z0-9+/=\s]+)-----END CERTIFICATE-----", re.ASCII)
+_CA_HINT = f"{CA} must be the path of a PEM file, or the text of that file"
 
 
 def select_context(environment: Mapping[str, str], name: str = "", server: str = "") -> contexts.Context:
@@ -23,7 +26,7 @@ def select_context(environment: Mapping[str, str], name: str = "", server: str =
     is_complete = server and CA in environment and not name
     context = contexts.Context("") if is_complete else _stored_context(environment, name, server)
     ca = settings.variable(environment, CA)
-    ca = _read_ca_file(ca) if ca else context.ca
+    ca = _read_ca(ca) if ca else context.ca
     given = settings.variable(environment, TOKEN).strip()
     token = given or context.token
     source = context if isinstance(context, contexts.StoredContext) and not given else None
@@ -65,10 +68,22 @@ def _stored_context(environment: Mapping[str, str], name: str, server: str) -> c
     )
 
 
+def _read_ca(value: str) -> str:
+    """Return the certificates in the variable, or in the file that it names. No error quotes a PEM text, which may be a
+    private key.
+    """
+    if "-----BEGIN " not in value:
+        return _read_ca_file(value)
+    blocks = _CERTIFICATE.findall(value.replace("\\r", " ").replace("\\n", " "))  # as a .env file may spell line breaks
+    if not blocks:
+        raise errors.UsageError(f"{CA} contains no complete certificate", hint=_CA_HINT)
+    return "".join(
+        "\n".join(["-----BEGIN CERTIFICATE-----", *block.split(), "-----END CERTIFICATE-----\n"]) for block in blocks
+    )
+
+
 def _read_ca_file(path: str) -> str:
     try:
         return pem.certificates(pathlib.Path(path).read_bytes())
     except (OSError, errors.UsageError) as error:
-        raise errors.UsageError(
-            f"cannot read {path}: {redaction.reason(error)}", hint=f"{CA} must be the path of a PEM file"
-        ) from None
+        raise errors.UsageError(f"cannot read {path}: {redaction.reason(error)}", hint=_CA_HINT) from None

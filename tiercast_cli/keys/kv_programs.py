@@ -93,14 +93,18 @@ def split_command(option: str, text: str) -> list[str]:
 
 @contextlib.contextmanager
 def start_forwarding_signals(
-    starting: contextlib.AbstractContextManager[user_command.UserCommand], *, terminal: bool
+    starting: contextlib.AbstractContextManager[user_command.UserCommand],
+    *,
+    terminal: bool,
+    holds_sigterm: bool = False,
 ) -> Iterator[tuple[user_command.UserCommand, list[int]]]:
     """Start the user's command, and forward SIGTERM, SIGHUP and SIGINT to it, including those that arrive while it
     starts. Yields the command, and a list to which each of these signals is appended. The `RELAYED` signals are
     forwarded too.
 
     SIGHUP goes only to the command's main process, which may treat it as a request to reload. A signal that a
-    terminal has sent to the whole process group, such as Ctrl-C, is not repeated.
+    terminal has sent to the whole process group, such as Ctrl-C, is not repeated. With `holds_sigterm`, the caller
+    must forward SIGTERM.
     """
     received: list[int] = []
     early: list[int] = []
@@ -116,6 +120,8 @@ def start_forwarding_signals(
             return
         received.append(number)
         command.stopping = True
+        if number == signal.SIGTERM and holds_sigterm:
+            return
         if number == signal.SIGHUP:
             command.process.send_signal(number)
         elif number != signal.SIGINT or missed_terminal or not (terminal or command.shares_terminal()):

@@ -1,9 +1,12 @@
 """Replicas under `kv exec --restart`, with a real coordinator. A replica becomes ready when the test opens its gate."""
 
 import contextlib
+import http.client
 import itertools
 import os
 import shlex
+import signal
+import socket
 import subprocess
 import sys
 
@@ -203,8 +206,32 @@ def test_the_ready_file_disappears_while_the_program_still_serves(service, delay
         service.open_gate("new")
         conditions.until(ready.exists)
     service.processes["a"].terminate()
+    if delay == "1h":
+        service.processes["a"].send_signal(signal.SIGINT)
     service.processes["a"].wait()
     assert not ready.exists()
+
+
+def probe(port):
+    with contextlib.closing(http.client.HTTPConnection("127.0.0.1", port)) as connection:
+        connection.request("GET", "/ready")
+        return connection.getresponse().status
+
+
+@pytest.mark.parametrize("delay", ["0.2s", "1h"])
+def test_sigterm_fails_the_probe_and_reaches_the_program_only_after_the_stop_delay(service, delay):
+    with socket.create_server(("", 0)) as unused:
+        port = unused.getsockname()[1]
+    service.start("a", "--ready-port", str(port), "--stop-delay", delay)
+    conditions.until(lambda: probe(port) == 200)
+    (process := service.processes["a"]).terminate()
+    if delay == "1h":
+        conditions.until(lambda: probe(port) == 503)
+        conditions.until(lambda: all(turn.ready_s is None for turn in reported_turns(service)))
+        assert ((service.directory / "up-a").exists(), process.poll()) == (True, None)
+        process.terminate()
+    process.wait()
+    assert not (service.directory / "up-a").exists()
 
 
 @pytest.mark.parametrize(

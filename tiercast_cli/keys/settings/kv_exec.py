@@ -7,7 +7,6 @@ import contextlib
 import functools
 import os
 import pathlib
-import shutil
 import signal
 import sys
 import threading
@@ -25,11 +24,20 @@ from tiercast.connection.portable import runtimes
 from tiercast.settings import deferred, reports, sources
 from tiercast_cli.console import options, session
 from tiercast_cli.keys import kv_programs, kv_published, terminal_signals, user_command
-from tiercast_cli.keys.settings import program_metrics, program_runs, program_turns, program_values, site_text
+from tiercast_cli.keys.settings import (
+    program_checks,
+    program_metrics,
+    program_runs,
+    program_turns,
+    program_values,
+    ready_port,
+    site_text,
+)
 from tiercast_core.settings import settings_variables
 
 RETRY_S = 15.0  # as in the Python client
 SCHEMAS_S = 2.0  # an apply has stored their types too, so they must not delay a start from the cache for long
+STOP_DELAY_S = 10.0  # enough for a probe every 2 s, and for the update of a Service's endpoints
 
 _restart_options = options.combine(
     click.option(
@@ -39,9 +47,9 @@ _restart_options = options.combine(
     ),
     click.option(
         "--ready",
-        metavar="COMMAND",
+        metavar="CHECK",
         help="Acknowledge new values only after this check has succeeded, and return to the last good values if the "
-        "program does not become ready.",
+        "program does not become ready. The check is a URL, tcp:PORT or a command.",
     ),
     click.option(
         "--ready-timeout",
@@ -71,9 +79,16 @@ _restart_options = options.combine(
         help="Create this file while the program is ready and no restart is coming, for a readiness probe to test.",
     ),
     click.option(
+        "--ready-port",
+        metavar="PORT",
+        type=click.IntRange(1, 65535),
+        help="Answer HTTP readiness probes on this port: 200 while the program is ready and no stop is coming, or 503.",
+    ),
+    click.option(
         "--stop-delay",
         type=options.Duration(),
-        help="Before a restart, remove --ready-file and wait this long, for a load balancer to notice.",
+        help="Before a restart and after SIGTERM, fail the readiness probe and wait this long, for a load balancer to "
+        f"notice [default: {STOP_DELAY_S:g}s with --ready-port].",
     ),
     click.option("--spread", type=options.Duration(), help="Delay each restart by a random time up to this duration."),
     click.option(
@@ -223,9 +238,8 @@ def _read_restart_options(given: dict[str, Any]) -> program_runs.Options | None:
         if unused := next((name for name, value in given.items() if value is not None), ""):
             raise errors.UsageError(f"--{unused.replace('_', '-')} requires --restart")
         return None
-    ready = [] if given["ready"] is None else kv_programs.split_command("--ready", given["ready"])
-    if ready and not shutil.which(ready[0], path=session.current().environment.get("PATH")):
-        raise errors.UsageError(f"--ready cannot be run: {ready[0]} is not an executable program")
+    search_path = session.current().environment.get("PATH")
+    ready = None if given["ready"] is None else program_checks.parse_option(given["ready"], search_path)
     if (timeout_s := given["ready_timeout"]) is not None and not ready:
         raise errors.UsageError("--ready-timeout requires --ready")
     if timeout_s is not None and timeout_s < (least_s := 2 * program_runs.STARTUP_S):
@@ -234,15 +248,20 @@ def _read_restart_options(given: dict[str, Any]) -> program_runs.Options | None:
         _check_turns(given["turns"], is_together=bool(given["together"]))
     if (ready_file := given["ready_file"]) is not None and not os.access(ready_file.parent, os.W_OK | os.X_OK):
         raise errors.UsageError(f"--ready-file cannot be created: {ready_file.parent} is not a writable directory")
+    port, delay_s, check_words = given["ready_port"], given["stop_delay"], ready.words if ready else ()
+    if port is not None and ready and ready.address and ready.address.port == port:
+        hint = "give --ready the program's own port, and --ready-port a free one"
+        raise errors.UsageError(f"--ready and --ready-port must not both use the port {port}", hint=hint)
     return program_runs.Options(
         ready=ready,
         ready_timeout_s=timeout_s,
         stops_main_only=given["stop_scope"] == "main",
         stop_timeout_s=given["stop_timeout"],
         spread_s=given["spread"] or 0.0,
-        stop_delay_s=given["stop_delay"] or 0.0,
+        stop_delay_s=STOP_DELAY_S if delay_s is None and port is not None else delay_s or 0.0,
         ready_file=ready_file,
-        metrics=None if given["metrics"] is None else program_metrics.parse_option(given["metrics"], ready),
+        metrics=None if given["metrics"] is None else program_metrics.parse_option(given["metrics"], check_words),
+        readiness=None if port is None else click.get_current_context().with_resource(ready_port.serving(port)),
     )
 
 

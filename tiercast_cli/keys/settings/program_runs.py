@@ -8,11 +8,11 @@ import pathlib
 import random
 import signal
 import subprocess
+import threading
 import time
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from tiercast import errors
 from tiercast.api import readers
 from tiercast.common import limits, redaction, wording
 from tiercast.common import settings as process_settings
@@ -20,12 +20,11 @@ from tiercast.metrics import fetching
 from tiercast.settings import deferred
 from tiercast_cli.console import session
 from tiercast_cli.keys import kv_programs, user_command
-from tiercast_cli.keys.settings import program_joining, program_metrics, program_turns, program_values
+from tiercast_cli.keys.settings import program_checks, program_joining, program_metrics, program_turns, program_values
 from tiercast_core.settings import overrides, program_starts, settings_fallback, settings_variables
 
 STARTUP_S = 1.0  # no program counts as ready sooner, so that one that exits immediately confirms nothing
 UNCHECKED_S = 10.0  # after a restart without a check, the program counts as ready after this time, as a role does
-CHECK_S = 10.0  # the longest time for one readiness check
 CHECK_PAUSE_S = 0.5
 RECHECK_S = 2.0  # between the checks of a ready program, while its values are on probation or others rely on it
 RECHECKS = 3  # this many failures in a row count against the values, as for the probe of a role
@@ -37,7 +36,7 @@ _NEXT_ATTEMPTS = {
 
 
 class Options(NamedTuple):
-    ready: Sequence[str] = ()
+    ready: program_checks.Check | None = None
     ready_timeout_s: float | None = None
     stops_main_only: bool = False
     stop_timeout_s: float | None = None
@@ -45,7 +44,13 @@ class Options(NamedTuple):
     spread_s: float = 0.0
     stop_delay_s: float = 0.0
     ready_file: pathlib.Path | None = None
+    readiness: threading.Event | None = None
+    """The state that `--ready-port` reports."""
     metrics: fetching.Endpoint | None = None
+
+    @property
+    def is_probed(self) -> bool:
+        return self.ready_file is not None or self.readiness is not None
 
 
 def warn_of_overrides(console: session.Session, variables: Mapping[str, str]) -> None:
@@ -81,6 +86,8 @@ class Runner:
         self._is_service = kept is not None or (settings.loaded is not None and settings.loaded.is_service)
         """Whether the program is known to keep running, unlike a batch job, which must not run twice."""
         self._has_ended = False
+        self._owes_sigterm = False
+        """Whether a SIGTERM from outside still has to be passed on, after the stop delay."""
         self._turns = turns
         if turns is not None:
             turns.attach(self._fallback, settings.reporter, settings.wakeup)
@@ -109,14 +116,18 @@ class Runner:
         self._settings.wakeup.clear()
         self._take_latest()
         values = self._fallback.start(now := time.monotonic())
-        name, has_check = program_starts.name_start(*self._words, *self._options.ready), bool(self._options.ready)
-        self._history.on_start(now, name, has_probe=has_check, is_attempt=self._fallback.can_fall_back)
+        check = self._options.ready
+        name = program_starts.name_start(*self._words, *(check.words if check else ()))
+        self._history.on_start(now, name, has_probe=bool(check), is_attempt=self._fallback.can_fall_back)
         self._update_timeout()
         self._report()
         if self._joining.previous is not None:
             self._console.message("starting with the previous values, because a staged change is still on trial")
         starting = user_command.start(self._words, values.variables, is_tied=True)
-        with kv_programs.start_forwarding_signals(starting, terminal=self._console.terminal) as (command, received):
+        self._owes_sigterm = self._options.stop_delay_s > 0
+        with kv_programs.start_forwarding_signals(
+            starting, terminal=self._console.terminal, holds_sigterm=self._owes_sigterm
+        ) as (command, received):
             command.stops_main_only = self._options.stops_main_only
             if self._options.stop_timeout_s is not None:
                 command.stop_timeout_s = self._options.stop_timeout_s
@@ -148,15 +159,13 @@ class Runner:
             wake_at = math.inf
             command.reap()
             if not _must_end(received):
-                self._run_due_checks(command)
+                self._run_due_checks(command, received)
             has_exited = command.process.poll() is not None
             self._observe_outage(is_serving=not (has_exited or _must_end(received) or self._relapses))
             if has_exited:
                 return None
             if _must_end(received):
-                if signal.SIGTERM in received and self._options.stop_timeout_s is not None:
-                    command.begin_stop_timeout()
-                    command.kill_if_overdue()
+                self._continue_stop(command, received)
                 continue
             if len(self._relapses) >= RECHECKS:
                 return settings_fallback.Step.ABANDON
@@ -174,16 +183,28 @@ class Runner:
                 self._console.message(f"warning: {self._describe_timeout()}; it keeps running")
                 has_warned = True
 
+    def _continue_stop(self, command: user_command.UserCommand, received: list[int]) -> None:
+        """Apply the stop delay and the stop timeout to a SIGTERM from outside."""
+        if signal.SIGTERM not in received:
+            return
+        if self._owes_sigterm:
+            self._drain(command, received)
+            self._owes_sigterm = False
+            command.send_signal(signal.SIGTERM)
+        if self._options.stop_timeout_s is not None:
+            command.begin_stop_timeout()
+            command.kill_if_overdue()
+
     def _pause(self, wake_at: float) -> None:
         """Wait for the next poll, or until `wake_at` if that is sooner. New values and a turn end the wait early."""
         self._settings.wakeup.wait(min(max(0.0, wake_at - time.monotonic()), _POLL_S))
         self._settings.wakeup.clear()
 
-    def _run_due_checks(self, command: user_command.UserCommand) -> None:
+    def _run_due_checks(self, command: user_command.UserCommand, received: list[int]) -> None:
         if time.monotonic() >= self._history.scan_at:
             self._scan_ports(command)
         if time.monotonic() >= self._check_at:
-            self._check_readiness(command)
+            self._check_readiness(command, received)
         if self._metrics is not None:
             self._metrics.poll(command)
 
@@ -199,7 +220,7 @@ class Runner:
     def _startup_s(self) -> float:
         """Return the time until the first check. Without `--ready`, that check needs at most a listening port."""
         is_quick = process_settings.variable(self._console.environment, process_settings.QUICK_READINESS) == "1"
-        is_awaited = self._starts > 1 or self._options.ready_file is not None
+        is_awaited = self._starts > 1 or self._options.is_probed
         return UNCHECKED_S if is_awaited and not (self._options.ready or is_quick) else STARTUP_S
 
     def _drain(self, command: user_command.UserCommand, received: list[int]) -> None:
@@ -207,7 +228,7 @@ class Runner:
         is_working = self._fallback.is_ready and self._misses < RECHECKS
         stop_at = time.monotonic() + (self._options.stop_delay_s if is_working else 0.0)
         self._observe_outage(is_serving=False)
-        while time.monotonic() < stop_at and command.process.poll() is None and not _must_end(received):
+        while time.monotonic() < stop_at and command.process.poll() is None and not _is_urgent(received):
             time.sleep(_POLL_S)
             command.reap()
 
@@ -224,7 +245,9 @@ class Runner:
                 self._turns.observe(is_serving=False)
 
     def _advertise(self, *, is_ready: bool) -> None:
-        """Create or remove the file of `--ready-file`. The first call also removes that of a killed predecessor."""
+        """Update `--ready-port` and `--ready-file`. The first call also removes the file of a killed predecessor."""
+        if (readiness := self._options.readiness) is not None:
+            readiness.set() if is_ready else readiness.clear()
         if (path := self._options.ready_file) is not None and is_ready != self._is_advertised:
             self._is_advertised = is_ready
             try:
@@ -240,15 +263,20 @@ class Runner:
         may_restart = self._turns.observe(is_serving=not self._misses, is_due=is_due, is_down=self._misses >= RECHECKS)
         return None if is_due and not may_restart else step
 
-    def _check_readiness(self, command: user_command.UserCommand) -> None:
+    def _check_readiness(self, command: user_command.UserCommand, received: list[int]) -> None:
         assert self._fallback.running is not None
         is_proven = self._fallback.is_ready and not self._fallback.is_on_probation
-        if is_proven and self._turns is None and self._options.ready_file is None:
+        if is_proven and self._turns is None and not self._options.is_probed:
             self._check_at = math.inf
             return
         began_at = time.monotonic()
         if self._options.ready:
-            failure = _run_check(self._options.ready, self._fallback.running.variables, command)
+            failure = self._options.ready.run(
+                self._fallback.running.variables,
+                lambda: command.process.poll() is not None or (self._owes_sigterm and _must_end(received)),
+            )
+            if self._owes_sigterm and _must_end(received):  # an interrupted check proves nothing
+                return
             self._check_failure = failure and f"the check {failure}"
         else:
             self._check_failure = program_starts.NO_PORT if self._history.lacks_port else ""
@@ -399,24 +427,15 @@ def _must_end(received: list[int]) -> bool:
     return bool(set(received) - {signal.SIGHUP})
 
 
+def _is_urgent(received: list[int]) -> bool:
+    """SIGINT and a second SIGTERM end the stop delay."""
+    return signal.SIGINT in received or received.count(signal.SIGTERM) > 1
+
+
 def _is_requested_exit(command: user_command.UserCommand, received: list[int], code: int) -> bool:
     """SIGHUP, SIGQUIT and SIGWINCH stop some programs, whereas others keep running and may fail later."""
     ambiguous = {*received, *command.relayed} & {signal.SIGHUP, signal.SIGQUIT, signal.SIGWINCH}
     return _must_end(received) or any(code in {0, kv_programs.SIGNALLED + number} for number in ambiguous)
-
-
-def _run_check(words: Sequence[str], environment: Mapping[str, str], command: user_command.UserCommand) -> str:
-    """Run the readiness check once, and return how it has failed, or an empty string."""
-    deadline = time.monotonic() + CHECK_S
-    try:
-        with user_command.start_check(words, environment) as check:
-            while (status := check.poll()) is None:
-                if time.monotonic() >= deadline or command.process.poll() is not None:
-                    return f"did not finish within {CHECK_S:g} s"
-                time.sleep(user_command.POLL_S)
-    except errors.UsageError:
-        return "could not be run"
-    return f"exited with code {kv_programs.exit_code(status)}" if status else ""
 
 
 def _stop(command: user_command.UserCommand) -> int:

@@ -43,6 +43,22 @@ def test_variables_alone_are_enough(cli: terminal.Terminal, tmp_path: pathlib.Pa
     assert cli.connected == [contexts.Context("https://x:1", "PEM of a file", "t")]
 
 
+@pytest.mark.parametrize("line_break", ["\n", "\r\n", "\n    ", " ", "\\n"])
+def test_the_variable_may_hold_the_certificate_itself(cli: terminal.Terminal, line_break: str) -> None:
+    text = "-----BEGIN CERTIFICATE-----\nMIIB\nn+/=\n-----END CERTIFICATE-----\n"
+    cli.environment = {"TIERCAST_SERVER": "https://x:1", "TIERCAST_CA": text.replace("\n", line_break)}
+    cli.environment["TIERCAST_TOKEN"] = "t"
+    assert cli.run("whoami").exit == 0
+    assert cli.connected == [contexts.Context("https://x:1", text, "t")]
+
+
+def test_a_private_key_in_place_of_the_certificate_is_not_printed(cli: terminal.Terminal) -> None:
+    text = "-----BEGIN PRIVATE KEY-----\nMIGH\n-----END PRIVATE KEY-----\n"
+    cli.environment = {"TIERCAST_SERVER": "https://x:1", "TIERCAST_CA": text, "TIERCAST_TOKEN": "t"}
+    done = cli.run("whoami")
+    assert (done.exit, "MIGH" in done.stderr) == (64, False)
+
+
 def test_an_address_without_a_ca_says_where_to_get_one(cli: terminal.Terminal) -> None:
     cli.environment = {"HOME": "/nowhere"}
     done = cli.run("login", "ada", "--server", "https://x:1", "--password-stdin", stdin=b"a password\n")
