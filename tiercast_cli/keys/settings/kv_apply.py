@@ -3,6 +3,7 @@
 import contextlib
 import functools
 import pathlib
+import shlex
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
@@ -202,7 +203,7 @@ def _plan(console: session.Session, folder: str, given: _Input, *, prune: bool, 
             hint="to delete all keys of the folder, use `tiercast kv del PREFIX --prefix`",
         )
     plan.notes += [f"warning: {one}" for one in (wanted.warnings if wanted.texts else ["the file contains no keys"])]
-    plan.notes += [f"note: {wording.escape_line_breaks(one)}" for one in given.layers.notes]
+    plan.notes += [f"note: {wording.escape_line_breaks(one)}" for one in _list_notes(given, is_new=not stored.items)]
     codes, wanted = wanted.codes, given.passwords.separate(plan, stored, given.layers.root, wanted)
     sections = _plan_sections(console, plan, given, wanted.texts, usage)
     nested = (name for name, own in wanted.codes.items() if not own.startswith(key_types.STRING))
@@ -241,6 +242,13 @@ def _plan(console: session.Session, folder: str, given: _Input, *, prune: bool, 
             stored, plan, (one for one in markers if not matcher.matching_prefix(one.encode())), sections or ()
         )
     return _add_context(console, plan, stored, usage, kv_overwrites.Files(desired, given.change, prune, overwrite))
+
+
+def _list_notes(given: _Input, *, is_new: bool) -> list[str]:
+    """With the default prefix of `kv exec`, a program that is used to these files would silently get no value."""
+    command = f"tiercast kv exec {shlex.quote(given.prefix)} {given.layers.exec_option} -- COMMAND"
+    start = f"to give a program these settings under their own names, run `{command}`"
+    return [*given.layers.notes, *([start] if is_new and given.layers.exec_option else [])]
 
 
 def _add_context(

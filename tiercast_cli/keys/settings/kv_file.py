@@ -43,6 +43,8 @@ class Layers(NamedTuple):
     mistakes: Mapping[str, findings.Finding] = _NOTHING
     """See `Conversion.mistakes`."""
     notes: Sequence[str] = ()
+    exec_option: str = ""
+    """The option with which `kv exec` gives a program the names of the files, if its default would not."""
 
 
 class Keys(NamedTuple):
@@ -86,7 +88,8 @@ def read(files: Sequence[tuple[str, str]], profiles: Sequence[str] = ()) -> Laye
     blank = [name for name, text in files if document_stream.is_blank(text)]
     quotable = {name: text for name, text in files if settings_formats.format_of_name(name) != settings_formats.ENV}
     notes = [*selection.notes, *([_SPRING_LISTS] if is_spring and _has_unmarked_lists(root) else [])]
-    return Layers(root, quotable, blank, warnings, mistakes, notes)
+    option = "--keep-names" if not quotable else "--env-json SPRING_APPLICATION_JSON" * is_spring
+    return Layers(root, quotable, blank, warnings, mistakes, notes, option)
 
 
 def _apply_layer(earlier: settings_keys.Node | None, later: settings_keys.Node) -> settings_keys.Node:

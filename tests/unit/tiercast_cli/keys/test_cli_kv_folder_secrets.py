@@ -132,6 +132,15 @@ async def test_no_secret_is_stored_unless_the_difference_is_confirmed(shop):
     assert await shop.secrets() == {}
 
 
+@pytest.mark.parametrize(
+    ("name", "text", "option"),
+    [(".env", "A=1", "--keep-names"), ("application.yml", "a: 1", "--env-json SPRING_APPLICATION_JSON")],
+)
+async def test_the_first_apply_says_how_a_program_gets_the_names_of_its_file(shop, name, text, option):
+    assert f"`tiercast kv exec shop/ {option} -- COMMAND`" in await shop.apply(text, name=name)
+    assert "kv exec" not in await shop.apply(text.replace("1", "2"), name=name)
+
+
 async def test_a_stored_password_blocks_nothing_and_leaves_the_history_with_the_printed_command(shop):
     await shop.apply("DB_HOST=db\n")
     await shop.world.put("shop/DB_PASSWORD", WORD)
