@@ -43,6 +43,7 @@ if TYPE_CHECKING:
         UsageError,
         Watch,
     )
+    from tiercast.staged_writes import ChangeFailedError
     from tiercast.transactions import Compare, Delete, Get, Put
     from tiercast.transport import InvalidDocumentError
 
@@ -51,14 +52,14 @@ __all__ = [
     "TiercastError", "ConflictError", "InvalidDocumentError", "NoCoordinatorError", "NoSpaceError", "NotAllowedError",
     "NotFoundError", "RefusedError", "TimedOutError", "TooLargeError", "UnknownOutcomeError", "UnreachableError",
     "UsageError", "Entry", "LocalWrite", "Registration", "Service", "Watch", "HistoryEntry", "Settings",
-    "InvalidSettingsError",
+    "InvalidSettingsError", "ChangeFailedError",
 ]  # fmt: skip
 
 _MODULES = {
     "Changes": "client", "Client": "client", "Entry": "entries", "Lease": "leases", "Lock": "leases", "Local": "local",
     "Outcome": "outcome", "Registration": "registrations", "Compare": "transactions", "Delete": "transactions",
     "Get": "transactions", "Put": "transactions", "InvalidDocumentError": "transport", "Settings": "settings.live",
-    "InvalidSettingsError": "settings.models",
+    "InvalidSettingsError": "settings.models", "ChangeFailedError": "staged_writes",
 }  # fmt: skip
 """The module of each public name that is not in `shared`."""
 

@@ -219,6 +219,7 @@ class Client:
     history = _method(operations.history)
     put = _method(operations.put)
     delete = _method(operations.delete)
+    update = _method(operations.update)
     txn = _method(operations.txn)
     poll = _method(operations.poll)
     wait_published = _method(operations.wait_published)

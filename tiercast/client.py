@@ -3,7 +3,7 @@
 import contextlib
 import logging
 import os
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Generator, Mapping, Sequence
 from typing import Self, TypeVar
 
 from tiercast import entries, leases, operations, outcome, registrations, transactions, transport, watches
@@ -88,16 +88,31 @@ class Client:
         """
         return runtimes.run(operations.history(self._api, key))
 
-    def put(self, key: str, value: str | bytes, *, lease: int = 0, ttl: float | None = None) -> int:
+    def put(
+        self, key: str, value: str | bytes, *, lease: int = 0, ttl: float | None = None, urgent: bool = False
+    ) -> int:
         """Set a key, and return the revision of the change. Raises `TooLargeError` if the value exceeds 1.5 MiB.
 
-        With `ttl`, the key is deleted after that many seconds, unless it is written again.
-        """
-        return runtimes.run(operations.put(self._api, key, value, lease=lease, ttl=ttl))
+        If the key lies in an applied folder and a program uses it, the change goes in stages, as for `tiercast kv put`.
+        The call then returns when the change has passed, and raises `ChangeFailedError` if it goes back. With
+        `urgent`, the key is written at once. A value that does not fit the key's type raises `UsageError`.
 
-    def delete(self, key: str, *, prefix: bool = False) -> int:
-        """Delete a key or all keys with a prefix, and return the revision of the change."""
-        return runtimes.run(operations.delete(self._api, key, prefix=prefix))
+        With `ttl`, the key is deleted after that many seconds, unless it is written again. A put with `ttl` or `lease`
+        is never staged.
+        """
+        return runtimes.run(operations.put(self._api, key, value, lease=lease, ttl=ttl, urgent=urgent))
+
+    def delete(self, key: str, *, prefix: bool = False, urgent: bool = False) -> int:
+        """Delete a key or all keys with a prefix, and return the revision of the change. Stages work as for `put`."""
+        return runtimes.run(operations.delete(self._api, key, prefix=prefix, urgent=urgent))
+
+    def update(self, values: Mapping[str, str | bytes | None], *, urgent: bool = False) -> int:
+        """Change several keys together, and return the revision of the change. The value None deletes a key.
+
+        If a program uses any of the keys, they go through the stages as one change, and pass or go back together. The
+        errors and `urgent` are those of `put`.
+        """
+        return runtimes.run(operations.update(self._api, values, urgent=urgent))
 
     def txn(
         self,

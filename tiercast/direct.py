@@ -96,6 +96,8 @@ class Channel:
         """The connections to a standby, if the active coordinator has named any that serve reads."""
         self._offered: tuple[kv.Endpoint, ...] = ()
         """The addresses from the latest discovery of the active coordinator, which spare the standbys their own."""
+        self.is_old_until = 0.0
+        """Until this time, the coordinator is taken to run release 0.13.0, which rejects the field `unless_used`."""
         self._client = client
         self._hosts = [https.parse_address(server)[0] for server in system.servers]
         self._endpoints: tuple[kv.Endpoint, ...] = ()

@@ -20,7 +20,12 @@ _encode = msgspec.json.Encoder().encode
 _LEASE_PATH = re.compile(rf"{key_requests.KV}/leases/(\d{{1,19}})/(keepalive|revoke)", re.ASCII)
 _LEASE_VERBS = {"keepalive": base.Verb.KV_KEEPALIVE, "revoke": base.Verb.KV_REVOKE}
 _KEYS, _WATCH = f"{key_requests.KV}/keys?", f"{key_requests.KV}/watch?"
-_TXN, _GRANT = f"{key_requests.KV}/txn", f"{key_requests.KV}/leases"
+_GRANT = f"{key_requests.KV}/leases"
+_WRITES: dict[str, tuple[base.Verb, type[kv.Txn | kv.Put | kv.Delete]]] = {
+    f"{key_requests.KV}/txn": (base.Verb.KV_TXN, kv.Txn),
+    f"{key_requests.KV}/put": (base.Verb.KV_PUT, kv.Put),
+    f"{key_requests.KV}/delete": (base.Verb.KV_DELETE, kv.Delete),
+}
 ACK = f"{key_requests.KV}/ack"
 
 
@@ -38,8 +43,8 @@ def translate(ask: api_client.Ask) -> Request | None:
         return None
 
 
-def put(key: object, value: object, lease: object, request_id: str) -> Request | None:
-    """Return the request for a put with ordinary arguments. Other puts are sent as transactions, which check
+def put(key: object, value: object, lease: object, request_id: str, *, unless_used: bool = False) -> Request | None:
+    """Return the request for a put with ordinary arguments. Other puts take the general path, which checks
     everything.
     """
     if type(key) is not str or type(lease) is not int or lease not in _LEASES:
@@ -48,7 +53,8 @@ def put(key: object, value: object, lease: object, request_id: str) -> Request |
         data = value.encode() if type(value) is str else value
         if type(data) is not bytes or len(data) > limits.STORE_VALUE_BYTES or len(key) > _KEY_CHARACTERS:
             return None
-        return Request(_PUT, _encode(frames.PutBody(key.encode(), data, lease, request_id, "base64")), request_id)
+        body = frames.PutBody(key.encode(), data, lease, request_id, "base64", unless_used)
+        return Request(_PUT, _encode(body), request_id)
     except UnicodeEncodeError:
         return None
 
@@ -88,9 +94,10 @@ def _translate_read(ask: api_client.Ask) -> Request | None:
 
 def _translate_change(ask: api_client.Ask) -> Request | None:
     key = ask.headers.get("Idempotency-Key", "")
-    if ask.path == _TXN and len(ask.body) + len(key) <= frames.BODY_BYTES:
-        txn = msgspec.structs.replace(msgspec.json.decode(ask.body, type=kv.Txn), request=key)
-        return Request(base.Verb.KV_TXN, msgspec.json.encode(txn), key)
+    if ask.path in _WRITES and len(ask.body) + len(key) <= frames.BODY_BYTES:
+        verb, kind = _WRITES[ask.path]
+        write = msgspec.structs.replace(msgspec.json.decode(ask.body, type=kind), request=key)
+        return Request(verb, msgspec.json.encode(write), key)
     if ask.path == ACK:
         return Request(base.Verb.KV_ACK, ask.body)
     if ask.path == _GRANT:

@@ -4,17 +4,20 @@ import os
 import pathlib
 import time
 import urllib.parse
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 
 import msgspec
 
-from tiercast import direct_requests, errors, items, sessions, transactions, transport
-from tiercast.api import base, kv, service_messages
+from tiercast import direct_requests, errors, items, sessions, staged_writes, transactions, transport
+from tiercast.api import base, kv, service_messages, unsupported
 from tiercast.common import decoding, limits, redaction, wording
 from tiercast.connection import api_client, key_requests, service_requests, time_limits
 from tiercast.connection.portable import runtimes
 
+OLD_COORDINATOR_S = 5.0  # after which a client checks again whether the coordinator has been upgraded
 _ALL_STEPS = -1
+_LACKS_CONDITION = unsupported.Unsupported(unsupported.Code.FIELD, "unless_used")
+_Send = Callable[[bool], Awaitable[api_client.Answer]]
 
 
 class Changes(msgspec.Struct, frozen=True):
@@ -36,6 +39,7 @@ class _Committed(msgspec.Struct, frozen=True):
     """The part of `kv.Done` that a put needs."""
 
     revision: int
+    succeeded: bool = True
 
 
 async def _read(api: transport.Transport, key: str, *, prefix: bool, revision: int = 0) -> kv.Ranged:
@@ -69,26 +73,73 @@ async def history(api: transport.Transport, key: str) -> tuple[kv.HistoryEntry, 
 
 
 async def put(
-    api: transport.Transport, key: str, value: str | bytes, *, lease: int = 0, ttl: float | None = None
+    api: transport.Transport,
+    key: str,
+    value: str | bytes,
+    *,
+    lease: int = 0,
+    ttl: float | None = None,
+    urgent: bool = False,
 ) -> int:
-    if ttl is not None:
+    def to_operation() -> kv.Operation:
         transactions.check_value_size(value)
-        expiring = transactions.request((), [transactions.Put(key, value, lease, ttl)], ())
-        return (await _commit(api, expiring)).revision
+        return transactions.request((), [transactions.Put(key, value, lease, ttl)], ()).success[0]
+
+    if ttl is not None:
+        return (await _commit(api, kv.Txn(success=(to_operation(),), encoding="base64"))).revision
     with sessions.Call() as call:
 
-        def to_ask() -> api_client.Ask:
-            transactions.check_value_size(value)
-            txn = transactions.request((), [transactions.Put(key, value, lease)], ())
-            return api_client.post(f"{key_requests.KV}/txn", msgspec.json.encode(txn), call.key)
+        def send(unless_used: bool) -> Awaitable[api_client.Answer]:
+            def to_ask() -> api_client.Ask:
+                one, condition = to_operation(), unless_used or msgspec.UNSET
+                body = kv.Put(key=one.key, value=one.value, lease=one.lease, encoding="base64", unless_used=condition)
+                return api_client.post(f"{key_requests.KV}/put", msgspec.json.encode(body), call.key)
 
-        if (request := direct_requests.put(key, value, lease, call.key)) is None:
-            return (await api.send(to_ask(), call)).as_(kv.Done).revision
-        return (await api.send_either(request, to_ask, call)).as_(_Committed).revision
+            if (request := direct_requests.put(key, value, lease, call.key, unless_used=unless_used)) is None:
+                return api.send(to_ask(), call)
+            return api.send_either(request, to_ask, call)
+
+        if lease != 0:
+            return (await send(False)).as_(_Committed).revision
+        if not urgent and (done := await _write_unless_used(api, send)).succeeded:
+            return done.revision
+        return await staged_writes.submit(api, [to_operation()], call, urgent=urgent)
 
 
-async def delete(api: transport.Transport, key: str, *, prefix: bool = False) -> int:
-    return (await _commit(api, transactions.request((), [transactions.Delete(key, prefix)], ()))).revision
+async def delete(api: transport.Transport, key: str, *, prefix: bool = False, urgent: bool = False) -> int:
+    (one,) = transactions.request((), [transactions.Delete(key, prefix)], ()).success
+    with sessions.Call() as call:
+
+        def send(unless_used: bool) -> Awaitable[api_client.Answer]:
+            body = kv.Delete(key=one.key, prefix=prefix, encoding="base64", unless_used=unless_used or msgspec.UNSET)
+            return api.send(api_client.post(f"{key_requests.KV}/delete", msgspec.json.encode(body), call.key), call)
+
+        if not urgent and (done := await _write_unless_used(api, send)).succeeded:
+            return done.revision
+        return await staged_writes.submit(api, [one], call, urgent=urgent)
+
+
+async def _write_unless_used(api: transport.Transport, send: _Send) -> _Committed:
+    """Send a write with the field `unless_used`, or without it to a coordinator that does not know the field."""
+    if api.channel is None or time.monotonic() >= api.channel.is_old_until:
+        try:
+            return (await send(True)).as_(_Committed)
+        except errors.UsageError as error:
+            if unsupported.parse_error_detail(error.message) != _LACKS_CONDITION:
+                raise
+        if api.channel is not None:
+            api.channel.is_old_until = time.monotonic() + OLD_COORDINATOR_S
+    return (await send(False)).as_(_Committed)
+
+
+async def update(api: transport.Transport, values: Mapping[str, str | bytes | None], *, urgent: bool = False) -> int:
+    if not isinstance(values, Mapping) or not values:
+        raise errors.UsageError("`values` must be a mapping with at least one key", hint='write {"shop/port": "8080"}')
+    for value in values.values():
+        transactions.check_value_size(value)
+    writes = [transactions.Delete(key) if one is None else transactions.Put(key, one) for key, one in values.items()]
+    with sessions.Call() as call:
+        return await staged_writes.submit(api, transactions.request((), writes, ()).success, call, urgent=urgent)
 
 
 async def txn(

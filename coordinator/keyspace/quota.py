@@ -13,7 +13,15 @@ from collections.abc import AsyncIterator, Callable, Collection, Iterable
 
 import anyio
 
-from coordinator.keyspace import attachments, ceilings, history_recorder, owned_folders, server_keys, site_quota
+from coordinator.keyspace import (
+    attachments,
+    ceilings,
+    history_recorder,
+    owned_folders,
+    server_keys,
+    site_quota,
+    type_markers,
+)
 from coordinator.state import keys as state_keys
 from coordinator.state import records
 from coordinator.store import commands, port
@@ -39,6 +47,7 @@ class Usage:
         self._wall: Callable[[], float] = (lambda: 0.0) if clock is None else clock.wall
         self.history = history_recorder.Recorder(term)
         self.owned = owned_folders.OwnedFolders()
+        self.markers = type_markers.Index()
         self._listed: tuple[bytes, ...] = ()
         self._history_events: list[port.Event] = []
         self._has_new_prefixes = False
@@ -290,6 +299,8 @@ class Usage:
             old, new = self._sizes.get(key, 0), 0 if event.deleted else len(key) + len(event.item.value)
             if new == old:
                 continue
+            if key.endswith(b"/"):
+                self.markers.update(key, exists=bool(new))
             if new:
                 self._sizes[key] = new
             else:
@@ -312,6 +323,7 @@ class Usage:
     def _reset(self, scan: port.Scan, key_leases: set[int]) -> None:
         items = history_recorder.with_prefix(scan.items, state_keys.KV)
         self._sizes = {item.key: len(item.key) + len(item.value) for item in items}
+        self.markers = type_markers.Index(self._sizes)
         self.history.last_deletion = scan.revision  # events were missed
         self.size_bytes = sum(self._sizes.values())
         self.published = self.by_site(self.published.sites)

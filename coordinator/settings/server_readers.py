@@ -45,6 +45,9 @@ class _Response(NamedTuple):
 class LastListings(dict[names.ServerId, set[str]]):
     """The folders for which each server has listed programs to this leader."""
 
+    arrivals = 0
+    """Counts the responses that have listed a new folder."""
+
 
 class Stopping(set[names.ServerId]):
     """The servers whose last response to this leader has announced their shutdown."""
@@ -137,7 +140,9 @@ class Survey:
             for one in listings.get(server, ())
             if response.collecting_s or not reader_table.overlap(one, self._prefix)
         )
-        listings[server] = {*itertools.islice(kept, REMEMBERED), *(one.prefix for one in response.listed)}
+        listed = {one.prefix for one in response.listed}
+        listings.arrivals += not listed <= listings.get(server, set())
+        listings[server] = {*itertools.islice(kept, REMEMBERED), *listed}
 
     def _known(self) -> dict[names.ServerId, _Response]:
         """Return the responses that still hold. The programs of a server that went offline while they were awaited are

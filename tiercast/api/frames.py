@@ -88,7 +88,7 @@ class Response(_Frame, frozen=True, tag=7):
     """Whether further responses to the same request follow."""
 
 
-class PutBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class PutBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """A `kv.Put` in base64, which msgspec converts from and to bytes."""
 
     key: bytes
@@ -96,6 +96,7 @@ class PutBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     lease: Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
     request: str
     encoding: Literal["base64"]
+    unless_used: bool = False
 
 
 class GetBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

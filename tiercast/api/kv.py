@@ -110,11 +110,17 @@ class Put(_Change, frozen=True, forbid_unknown_fields=True, kw_only=True):
     lease: int = 0
     ttl_s: float | msgspec.UnsetType = msgspec.UNSET
     """Delete the key after this many seconds, unless it is written again. The key gets a lease that ends with it."""
+    unless_used: bool | msgspec.UnsetType = msgspec.UNSET
+    """In an applied folder, write nothing if a program may use the key, and respond with `succeeded` false. The
+    caller then submits the write as a staged change. This does not apply to a key with a lease.
+    """
 
 
 class Delete(_Change, frozen=True, forbid_unknown_fields=True, kw_only=True):
     key: str
     prefix: bool = False
+    unless_used: bool | msgspec.UnsetType = msgspec.UNSET
+    """As in `Put`."""
 
 
 class Compare(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

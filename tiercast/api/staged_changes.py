@@ -100,6 +100,7 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
     ended: float
     cause: str = ""
     started: float = 0.0
+    revision: int = 0
 
 
 class Change(msgspec.Struct, frozen=True, kw_only=True):

@@ -214,6 +214,11 @@ class Types:
         """Return the value of a key. A number beyond the range of a float stays text."""
         return text if self.type_of(name, text) == STRING else _decode(text)
 
+    def is_misfit(self, name: str, text: str) -> bool:
+        """Return whether a program would get a text although it is meant as something else, such as null."""
+        codes = self.codes(name, text)
+        return text == "null" if codes == STRING else not choose(text, codes)
+
     def describe_misfits(self, texts: Mapping[str, str]) -> list[str]:
         """Return a warning if any text does not fit the type of its key."""
         typed = ((name, self.codes(name, text), text) for name, text in sorted(texts.items()))

@@ -9,6 +9,7 @@ from concurrent import futures
 from typing import NamedTuple, TypeVar
 
 from tiercast.connection.portable import threads
+from tiercast.settings import own_writes
 
 PATIENCE_S = 5.0  # for which later changes wait for a call
 HANG_S = 240.0  # after which a call is left behind; a stage waits longer before it takes its change back
@@ -28,18 +29,21 @@ Outcome = str | Pending
 _Calls = queue.Queue[tuple[futures.Future[Outcome], Callable[[], Outcome]] | None]
 
 
-def call(on_change: Callable[[_M], object], settings: _M, prefix: str) -> Outcome:
+def call(on_change: Callable[[_M], object], settings: _M, prefix: str, changed_at: float) -> Outcome:
     """Run a callback, and log its exception."""
 
     def log(error: BaseException | None) -> None:
         if error is not None:
             _LOG.error("on_change has failed for the settings in %s", prefix, exc_info=error)
 
+    token = own_writes.CALLED_AT.set(changed_at)
     try:
         result = on_change(settings)
     except Exception as error:  # noqa: BLE001 the next change must still arrive
         log(error)
         return type(error).__name__
+    finally:
+        own_writes.CALLED_AT.reset(token)
     if not isinstance(result, Pending):
         return ""
     result.future.add_done_callback(lambda future: log(None if future.cancelled() else future.exception()))

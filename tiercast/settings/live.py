@@ -33,6 +33,7 @@ from tiercast.settings import (
     caches,
     callbacks,
     models,
+    own_writes,
     reports,
     secret_defaults,
     sources,
@@ -117,6 +118,10 @@ class _Process:
             self.reporter.id += readers.TAKES_SECRETS
         self.runtime = runtimes.Limited(runtimes.BLOCKING)
         self.last_call: callbacks.Outcome | None = None
+        self.calling_since = math.inf
+        """The time of the first change whose confirmation waits for `on_change`."""
+        self.excepted_call: callbacks.Outcome | None = None
+        """A call for which the process does not wait, because that call may be waiting for the process's write."""
         self.caller: callbacks.Caller | None = None
         """Without the background thread, whoever reads the settings calls `on_change`."""
         self.acknowledging = threading.Lock()
@@ -190,6 +195,7 @@ class Settings(closable.Closable, Generic[_M]):
     def close(self) -> None:
         """Stop following the keys. `current` keeps its last value."""
         self._is_running = False
+        own_writes.followers.discard(self)
         self._process.get().interrupt()
         self._process.get().reporter.close()
 
@@ -213,6 +219,7 @@ class Settings(closable.Closable, Generic[_M]):
             raise
         self._on_change, self._is_running = on_change, True
         _started.add(self)
+        own_writes.followers.add(self)
         self._start_thread()
 
     async def _start(self, runtime: runtimes.Runtime) -> None:
@@ -273,6 +280,17 @@ class Settings(closable.Closable, Generic[_M]):
                     self._start_thread()
         assert self._state is not None
         return self._state
+
+    def keep_up(self, called_before: float) -> None:
+        """Only for `own_writes`, which describes the method."""
+        self._read_state()
+        process = self._process.get()
+        with process.acknowledging:
+            if not self._is_running or self._state is None or process.calling_since > called_before:
+                return
+            process.excepted_call = process.last_call
+            self._on_current(self._state)
+        process.reporter.update()
 
     def _start_thread(self) -> None:
         process = self._process.get()
@@ -453,14 +471,15 @@ class Settings(closable.Closable, Generic[_M]):
         process = self._process.get()
         is_retyped = any(key_names.is_type_marker(name) for name, _ in changed) and old and old.settings != new.settings
         if self._on_change is not None and (is_retyped or any(self._converter.uses(name) for name, _ in changed)):
-            call = functools.partial(callbacks.call, self._on_change, new.settings, self.prefix)
+            process.calling_since = min(process.calling_since, now := time.monotonic())
+            call = functools.partial(callbacks.call, self._on_change, new.settings, self.prefix, now)
             process.last_call = process.caller.call(call) if process.caller else call()
         outcome = self._callback_error if process.last_call is None else process.last_call
 
         def acknowledge(callback_error: str) -> None:
             with process.acknowledging:
                 if self._state is new:
-                    self._callback_error = callback_error
+                    self._callback_error, process.calling_since = callback_error, math.inf
                     self._on_current(new)
             if isinstance(outcome, callbacks.Pending):
                 process.reporter.update()
@@ -486,7 +505,7 @@ class Settings(closable.Closable, Generic[_M]):
         status, failure = in_use if rejection is None else rejection.add_to(in_use), self._callback_error
         call = (process := self._process.get()).last_call
         is_busy = isinstance(call, callbacks.Pending) and not call.future.done()  # it would block the others' turns
-        is_left_behind = process.caller is not None and process.caller.is_hanging
+        is_left_behind = call is process.excepted_call or (process.caller is not None and process.caller.is_hanging)
         staged, has_waited = (0, False) if is_busy and not is_left_behind else process.turn.request
         return status._replace(callback_error=failure or status.callback_error, staged=staged, has_waited=has_waited)
 

@@ -13,7 +13,7 @@ import collections
 import contextlib
 import os
 import pathlib
-from collections.abc import Generator, Iterator, Mapping, Sequence
+from collections.abc import Container, Generator, Iterator, Mapping, Sequence
 from typing import BinaryIO, Final, Literal
 
 import click
@@ -96,6 +96,7 @@ def import_(source: str, *, dry_run: bool, yes: bool, writer: kv_writes.Writer) 
     held = [(one, one.last_keys(values, usage.txn_conditions)) for one in folders]
     last = {key for _, keys in held for key in keys}
     kv_checks.check_each(console, usage, {key: value for key, value in values.items() if key not in last})
+    misfits = _check_types(writer, usage, [one for one in different if one.key not in last], markers)
     fresh, changed = [one for one in different if not one.found], [one for one in different if one.found]
     same = len(pairs) - len(different)
     console.message(f"{len(fresh)} new, {len(changed)} to be overwritten, {same} unchanged")
@@ -110,7 +111,7 @@ def import_(source: str, *, dry_run: bool, yes: bool, writer: kv_writes.Writer) 
         console.message("nothing was written")
         return exits.Exit.INTERRUPTED
     rest = [one for one in (*fresh, *changed) if one.key not in last]
-    followed, result = _write_all(rest, held, usage.txn_conditions, retyping, writer)
+    followed, result = _write_all(rest, misfits, held, usage.txn_conditions, retyping, writer)
     if result.code:
         return result.code
     summary = [
@@ -121,9 +122,8 @@ def import_(source: str, *, dry_run: bool, yes: bool, writer: kv_writes.Writer) 
     if dump.warnings:
         summary.append(f"with {printing.count(len(dump.warnings), 'warning')}")
     console.message(", ".join(summary))
-    wait = writer.wait
-    prefixes = _group_by_folder([*pairs, *followed] if wait is not None and wait.is_explicit else followed)
-    codes = [kv_published.finish_write(console, one, wait, "plain", {"revision": None}) for one in prefixes]
+    prefixes = _group_by_folder([*pairs, *followed] if writer.wait and writer.wait.is_explicit else followed)
+    codes = [kv_published.finish_write(console, one, writer.wait, "plain", {"revision": None}) for one in prefixes]
     return next(filter(None, codes), code)
 
 
@@ -320,6 +320,32 @@ def _compare_markers(console: session.Session, markers: Sequence[bytes]) -> list
     return [(key, stored.get(key, 0), None if key in stored else b"") for key in sorted(stored.keys() ^ set(markers))]
 
 
+def _check_types(
+    writer: kv_writes.Writer, usage: api_kv.Usage, pairs: Sequence[ImportEntry], markers: Sequence[bytes]
+) -> set[bytes]:
+    """Let the coordinator check the values for applied folders against their stored types, unless they fit types that
+    the file brings. Return the keys that do not fit the file's types. An export may have such keys, and must restore in
+    an empty folder, so they are written before their types.
+    """
+    names = [one.decode(errors="replace") for one in markers]
+    types, typed = key_types.Types(names), {key_types.folder_of(one).encode() for one in names}
+    texts = ((one.key, one.value.decode(errors="replace")) for one in (pairs if typed else ()))
+    misfits = {key: text for key, text in texts if types.is_misfit(key.decode(errors="replace"), text)}
+    applied = tuple(one.encode() for one in usage.history_prefixes)
+    checked = {
+        one.key: one
+        for one in pairs
+        if one.key in misfits or (one.key.startswith(applied) and one.key[: one.key.rfind(b"/") + 1] not in typed)
+    }
+    planner = kv_writes.Writer(writer.console, None, urgent=True)
+    for batch in kv_requests.batches(checked, {key: one.value for key, one in checked.items()}, usage.txn_conditions):
+        writes = [{"key": key, "value": checked[key].value, "revision": checked[key].found} for key in batch]
+        planner.submit({"writes": writes, "encoding": "base64"}, is_dry_run=True)
+    for warning in types.describe_misfits({key.decode(errors="replace"): text for key, text in misfits.items()}):
+        writer.console.message(f"warning: {wording.escape_line_breaks(warning)}")
+    return set(misfits)
+
+
 def _read_prefix(console: session.Session, values: Mapping[bytes, bytes]) -> Generator[api_kv.Item, None, bytes | None]:
     """Yield the file's keys from a read of their common prefix, which is much quicker than reading each key. Give up if
     the prefix has many other keys or the token may not read it, and then return the last key that was read.
@@ -359,6 +385,7 @@ def _read_stored(console: session.Session, values: Mapping[bytes, bytes], at_onc
 
 def _write_all(
     pairs: Sequence[ImportEntry],
+    misfits: Container[bytes],
     folders: Sequence[tuple[kv_folder_copy.Change, Sequence[bytes]]],
     at_once: int,
     retyping: list[_Write],
@@ -370,19 +397,23 @@ def _write_all(
     """
     console, followed = writer.console, [folder.plan.prefix.encode() for folder, _ in folders]
     total = len(pairs) + sum(len(keys) for _, keys in folders)
-    written, values, result = 0, {pair.key: pair.value for pair in pairs}, kv_writes.Result({})
+    written, result = 0, kv_writes.Result({})
     try:
-        while retyping and (not pairs or len(retyping) > at_once or sum(map(len, values.values())) > TYPED_BYTES):
-            if (result := _write((), retyping[:at_once], writer)).code:
-                return followed, result
-            retyping = retyping[at_once:]
-        for batch in kv_requests.batches(values, values, at_once):
-            console.transient(f"{written:,} of {wording.count(total, 'key')} written")
-            if (result := _write(pairs[written : written + len(batch)], () if written else retyping, writer)).code:
-                return followed, result
-            if result.fields.get("is_followed") is not False:
-                followed += batch
-            written += len(batch)
+        for part, markers in (
+            ({one.key: one for one in pairs if one.key in misfits}, []),
+            ({one.key: one for one in pairs if one.key not in misfits}, retyping),
+        ):
+            values, left = {key: one.value for key, one in part.items()}, markers
+            while left and (not values or len(left) > at_once or sum(map(len, values.values())) > TYPED_BYTES):
+                if (result := _write((), left[:at_once], writer)).code:
+                    return followed, result
+                left = left[at_once:]
+            for batch in kv_requests.batches(values, values, at_once):
+                console.transient(f"{written:,} of {wording.count(total, 'key')} written")
+                if (result := _write([part[key] for key in batch], left, writer)).code:
+                    return followed, result
+                followed += batch * (result.fields.get("is_followed") is not False)
+                written, left = written + len(batch), []
         for folder, keys in folders:
             if (result := kv_folder_copy.write(console, folder, keys, writer)).code:
                 return followed, result

@@ -13,6 +13,7 @@ import msgspec
 from tiercast import errors
 from tiercast.api import kv, staged_changes
 from tiercast.common import key_names, limits
+from tiercast.connection import change_requests
 from tiercast_cli.console import exits, options, session
 from tiercast_cli.console.output import printing
 from tiercast_cli.keys import kv_published, kv_requests
@@ -20,7 +21,6 @@ from tiercast_cli.keys.settings import kv_progress, kv_stages
 lazy from tiercast_core.document import rollout_settings
 
 _Request = Mapping[str, Any]
-_LONGEST_PAUSE_S: Final = 0.1  # before a change is sent again after a conflict
 _STAGE_OPTIONS: Final = options.combine(
     click.option("--urgent", is_flag=True, help="Write at once, and never go back. A running change goes back first."),
     click.option(
@@ -101,7 +101,7 @@ class Writer(msgspec.Struct):
             elif has_condition:
                 return None
             else:
-                self.console.sleep(self.console.random.uniform(0, _LONGEST_PAUSE_S))
+                self.console.sleep(self.console.random.uniform(0, change_requests.CONFLICT_PAUSE_S))
         return self.follow(request, found)
 
     def write_if(self, request: _Request) -> Result | None:
@@ -144,8 +144,8 @@ class Writer(msgspec.Struct):
                     f"{kv_progress.format_estimate(found.expected_s)}); --urgent writes at once"
                 )
             elif now() >= deadline:
-                raise errors.TimedOutError("nothing was written, because the list of programs is still incomplete")
-            self.console.sleep(kv_stages.POLL_S)
+                raise change_requests.incomplete_list_error()
+            self.console.sleep(change_requests.COLLECTING_PAUSE_S)
         for warning in found.warnings if found.outcome == staged_changes.CONFLICT else ():
             self.console.message(f"warning: {warning}")
         return found
@@ -172,7 +172,7 @@ class Writer(msgspec.Struct):
             self.console.message(kv_stages.advise_on_several_keys(change))
         kv_stages.print_stages(self.console, change, say)
         if self.wait is None:
-            self.console.message(kv_stages.describe_continuation(change))
+            self.console.message(change_requests.describe_continuation(change))
         else:
             limit_s = float("inf") if self.names_stages else found.expected_s + self._find_patience_s()
             change = kv_stages.follow(self.console, change, say, found.expected_s, limit_s)

@@ -63,7 +63,7 @@ class Leader:
     def open_shortcut(self, token: str) -> backend.Shortcut | None:
         if self._ctx.kv is None or self._ctx.kv.replica is None:
             return None
-        return shortcut.Shortcut(single_keys.Shortcut(self._ctx, connection_errors.Listener.DIRECT, token))
+        return shortcut.Shortcut(self._ctx, single_keys.Shortcut(self._ctx, connection_errors.Listener.DIRECT, token))
 
     def try_acknowledge(self, token: str, body: bytes, connection: str) -> bool:
         try:

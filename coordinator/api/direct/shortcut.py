@@ -7,6 +7,8 @@ import msgspec
 
 from coordinator.keys import single_keys
 from coordinator.keyspace import key_access
+from coordinator.request import context
+from coordinator.settings.staged import plain_writes
 from coordinator.store import commands
 from tiercast import errors
 from tiercast.api import frames, kv
@@ -19,8 +21,8 @@ _decode_get: Final = msgspec.json.Decoder(frames.GetBody).decode
 class Shortcut:
     """The `backend.Shortcut` of the active coordinator."""
 
-    def __init__(self, keys: single_keys.Shortcut) -> None:
-        self._keys = keys
+    def __init__(self, ctx: context.RequestContext, keys: single_keys.Shortcut) -> None:
+        self._ctx, self._keys = ctx, keys
 
     @property
     def favours_watchers(self) -> bool:
@@ -50,6 +52,8 @@ class Shortcut:
             request = _decode_put(body)
             put = commands.Put(key_access.full_key(request.key), request.value, request.lease)
         except _INVALID:
+            return False
+        if not (put.lease or plain_writes.can_put_at_once(self._ctx, put, unless_used=request.unless_used)):
             return False
         # The session repeats a put whose outcome is unknown, which is safe only with an idempotency key.
         return bool(request.request) and self._keys.start_put(put, request.request, on_finished)

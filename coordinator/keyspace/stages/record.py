@@ -221,6 +221,12 @@ def _list_values(text: bytes | None) -> set[tuple[str, str, str | None]]:
 def outcomes(last: staged_changes.Change) -> tuple[staged_changes.Outcome, ...]:
     """Return the field `earlier` of the change that follows an ended one."""
     own = staged_changes.Outcome(
-        id=last.id, author=last.author, state=last.state, ended=last.ended, cause=last.cause, started=last.started
+        id=last.id,
+        author=last.author,
+        state=last.state,
+        ended=last.ended,
+        cause=last.cause,
+        started=last.started,
+        revision=last.revision,
     )
     return (own, *last.earlier)[:EARLIER]

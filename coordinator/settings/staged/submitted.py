@@ -54,14 +54,14 @@ class Submitted:
             access.rights.check_write(self.guarded)
 
     async def check_type(self) -> list[str]:
-        """Check a change that is one put against its key's type, and return the warnings. A put with a condition may
-        restore an earlier value, so it is never rejected.
+        """Check the puts against the types of their keys, and return the warnings. A change of a whole folder brings
+        its own types, so it is never rejected for them.
         """
-        if len(self.keys) != 1 or (value := (write := self.keys[0][1]).value) is None:
-            return []
-        data = key_access.decode_text(value, self.request.encoding)
-        is_strict = write.revision is msgspec.UNSET and not self.request.folder
-        return await value_types.check(self.access, self.keys[0][0], data, is_strict=is_strict)
+        request, puts = self.request, dict[bytes, bytes | None]()
+        for key, one in self.keys if len(self.keys) == 1 or not request.folder else ():
+            puts[key] = None if one.value is None else key_access.decode_text(one.value, request.encoding)
+        conditional = {key for key, one in self.keys if one.revision is not msgspec.UNSET}
+        return await value_types.check(self.access, puts, conditional=conditional, is_strict=not request.folder)
 
     def lies_within(self, folder: bytes) -> bool:
         return all(key.startswith(folder) for key, _ in self.selected)

@@ -1,12 +1,14 @@
-"""Checks the put of one key against the type that a settings file has given that key.
+"""Checks puts against the types that a settings file has given their keys.
 
 Invariant: no message quotes a value.
 """
 
+import collections
+from collections.abc import Container, Mapping
 from typing import Final
 
 from coordinator.keys import operations
-from coordinator.keyspace import schema_problems
+from coordinator.keyspace import schema_problems, type_markers
 from coordinator.state import keys
 from tiercast import errors
 from tiercast.common import key_names, key_secrets, key_types, limits, wording
@@ -19,32 +21,67 @@ _EXAMPLES: Final = {
 }
 
 
-async def check(access: operations.Access, key: bytes, value: bytes, *, is_strict: bool) -> list[str]:
-    """Raise `UsageError` if a program would get the value as text although it is meant as something else. Without
-    `is_strict`, as for a value that comes back from the history or an export, return a warning instead. Raises
-    `RefusedError` if the folder has the entry as a secret.
+async def check(
+    access: operations.Access,
+    writes: Mapping[bytes, bytes | None],
+    *,
+    conditional: Container[bytes] = (),
+    is_strict: bool = True,
+) -> list[str]:
+    """Raise `UsageError` if a program would get a value as text although it is meant as something else, and
+    `RefusedError` if the folder has the entry as a secret. The markers among the writes count, and None is a deletion.
+
+    A `conditional` put may restore a value that its key has had before. Such a value, like any value without
+    `is_strict`, only causes one of the returned warnings.
     """
-    prefix = key[: key.rfind(b"/") + 1] + key_names.TYPE_MARKER.encode()
-    markers = (await access.space.store.scan(prefix, limit=limits.KV_PAGE_KEYS)).items
-    if not markers:
-        return []
-    name, *names = (one.removeprefix(keys.KV).decode(errors="replace") for one in (key, *(one.key for one in markers)))
-    shown = wording.escape_line_breaks(name)
-    if name in key_secrets.list_secrets(names):
+    space, warnings = access.space, list[str]()
+    puts, retyped = collections.defaultdict[bytes, dict[bytes, bytes]](dict), type_markers.Index(writes).folders
+    for key, value in writes.items():
+        if value is not None and not key_names.is_type_marker(key):
+            puts[type_markers.folder_of(key)][key] = value
+    for name, values in puts.items():
+        if len(puts) > 1 and name not in space.usage.markers.folders and name not in retyped:
+            continue  # an import can have hundreds of folders in each request
+        stored = (await space.store.scan(name + key_names.TYPE_MARKER.encode(), limit=limits.KV_PAGE_KEYS)).items
+        markers = {*(one.key for one in stored), *retyped.get(name, type_markers.NONE).markers}
+        folder = type_markers.Folder(frozenset(one for one in markers if writes.get(one, b"") is not None))
+        suspect = {key: value for key, value in values.items() if folder.needs_check(key, value)}
+        for key, value in suspect.items():
+            _reject_secret(folder, key)
+            if is_strict and not (key in conditional and _has_had(access, key, value)):
+                await _reject_misfit(access, folder, key, value)
+        texts = {_to_name(key): value.decode(errors="replace") for key, value in suspect.items()}
+        warnings += key_types.Types(map(_to_name, folder.markers)).describe_misfits(texts) if texts else ()
+    return warnings
+
+
+def _to_name(key: bytes) -> str:
+    return key.removeprefix(keys.KV).decode(errors="replace")
+
+
+def _reject_secret(folder: type_markers.Folder, key: bytes) -> None:
+    if key.decode(errors="replace") in folder.secrets:
         raise errors.RefusedError(
-            f"nothing was written, because {shown} is a secret of its folder",
-            hint=f"run `tiercast secret put {key_secrets.to_secret_name(name)}`",
+            f"nothing was written, because {wording.escape_line_breaks(_to_name(key))} is a secret of its folder",
+            hint=f"run `tiercast secret put {key_secrets.to_secret_name(_to_name(key))}`",
         )
-    types, text = key_types.Types(names), value.decode(errors="replace")
-    warnings, codes = types.describe_misfits({name: text}), types.codes(name, text)
-    is_false_null = text == "null" and codes == key_types.STRING
-    if not (is_strict and (warnings or is_false_null)) or await _is_typed_by_schema(access, key):
-        return warnings
-    stored = await access.space.store.get(key)
-    current = stored.value.decode(errors="replace") if stored else None
-    if current is not None and (current == text or types.type_of(name, current) == key_types.NULL):
-        return warnings
-    if is_false_null:
+
+
+def _has_had(access: operations.Access, key: bytes, value: bytes) -> bool:
+    return any(slot.entry.value == value for slot in access.space.history.index.slots.get(key, ()))
+
+
+async def _reject_misfit(access: operations.Access, folder: type_markers.Folder, key: bytes, value: bytes) -> None:
+    """A key may keep its value, and one that is null takes any."""
+    name, text, shown = key.decode(errors="replace"), value.decode(errors="replace"), _to_name(key)
+    if await _is_typed_by_schema(access, key):
+        return
+    if stored := await access.space.store.get(key):
+        current = stored.value.decode(errors="replace")
+        if current == text or folder.types.type_of(name, current) == key_types.NULL:
+            return
+    shown, codes = wording.escape_line_breaks(shown), folder.types.codes(name, text)
+    if codes == key_types.STRING:
         raise errors.UsageError(
             f'{shown} is a text in its file, so programs would get the text "null" instead of null',
             hint='delete the key, or write null or "null" into the file and run `tiercast kv apply`',

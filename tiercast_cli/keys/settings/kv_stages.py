@@ -11,14 +11,13 @@ import msgspec
 from tiercast import errors
 from tiercast.api import readers, staged_changes
 from tiercast.common import durations, key_names, wording
-from tiercast.connection import api_client, key_requests, polling
+from tiercast.connection import api_client, change_requests, key_requests, polling
 from tiercast_cli.console import exits, options, session
 from tiercast_cli.console.output import printing
 from tiercast_cli.keys import kv_requests
 from tiercast_cli.keys.settings import kv_progress
 
 POLL_S: Final = 0.5
-OUTAGE_S: Final = 600.0  # for which the command waits for a coordinator
 RETURN_S: Final = 10.0  # for which a command waits until the programs have the earlier values
 IN_A_ROW_S: Final = 10.0  # between the end of one change and the start of the next, as in a script
 _UNCONFIRMED: Final = {
@@ -34,20 +33,9 @@ _ADVICE: Final = {
     "program is at fault, --urgent writes them at once",
 }
 _EXITS: Final = {staged_changes.PASSED: exits.Exit.OK, staged_changes.SUPERSEDED: exits.Exit.SUPERSEDED}
-_ENDINGS: Final = {
-    staged_changes.PASSED: "has passed",
-    staged_changes.WENT_BACK: "went back",
-    staged_changes.STUCK: "could not go back",
-    staged_changes.ABORTED: "went back",
-    staged_changes.SUPERSEDED: "was superseded",
-    staged_changes.REJECTED: "was written, but has failed",
-}
+_ENDINGS, _name = change_requests.ENDINGS, change_requests.format_folder
 _UNREADABLE: Final = frozenset({exits.Exit.NOT_ALLOWED, exits.Exit.CONFLICT, exits.Exit.USAGE})
 _COMPLETED: Final = frozenset({staged_changes.PASSED, staged_changes.REJECTED})
-
-
-def _name(prefix: str) -> str:
-    return wording.escape_line_breaks(prefix.removeprefix(key_names.ROOT) or prefix)
 
 
 def read(console: session.Session, folder: str) -> staged_changes.Change | None:
@@ -107,11 +95,6 @@ def advise_on_several_keys(change: staged_changes.Change) -> str:
     )
 
 
-def describe_continuation(change: staged_changes.Change) -> str:
-    name = _name(change.prefix)
-    return f"the change continues; `tiercast kv readers {name}` shows it, and `tiercast kv abort {name}` ends it"
-
-
 def print_stages(console: session.Session, change: staged_changes.Change, say: Callable[[str], None]) -> None:
     """A change that has only the clients of the coordinator has nothing to list."""
     if any(one.sites for one in change.stages):
@@ -139,11 +122,6 @@ def _list_sites(sites: Sequence[str]) -> str:
     return f"{wording.count(len(sites), 'site')} ({wording.listing(sites)})"
 
 
-def _describe_cause(change: staged_changes.Change) -> str:
-    reason = change.reason and f": {wording.escape_line_breaks(change.reason)}"
-    return f"stage {change.stage} of {len(change.stages)}: {change.cause}{reason}"
-
-
 def _describe_return(change: staged_changes.Change) -> Iterator[str]:
     reached, total = len(change.reached_sites), sum(len(one.sites) for one in change.stages)
     if change.state == staged_changes.STUCK:
@@ -168,7 +146,7 @@ def describe(change: staged_changes.Change) -> Iterator[str]:
     if change.state == staged_changes.RUNNING:
         yield f"{head} is in stage {change.stage} of {len(change.stages)}, and waits for {change.waits_for}"
     elif change.has_problem:
-        yield f"{head} {_ENDINGS.get(change.state, change.state)} in {_describe_cause(change)}"
+        yield f"{head} {_ENDINGS.get(change.state, change.state)} in {change_requests.describe_cause(change)}"
 
 
 def describe_history(change: staged_changes.Change) -> Iterator[str]:
@@ -187,7 +165,10 @@ def describe_history(change: staged_changes.Change) -> Iterator[str]:
 def await_end(console: session.Session, other: staged_changes.Change, expected_s: float, limit_s: float) -> None:
     """Wait for a change that another command has started. Raises `TimedOutError` if that takes too long."""
     time = f" (about {kv_progress.format_estimate(expected_s)})" if expected_s else ""
-    name, deadline = f"the change of {_name(other.prefix)} by {other.author}", console.clock.monotonic() + limit_s
+    name, deadline = (
+        f"the change of {_name(other.prefix)} by {other.author}",
+        console.clock.monotonic() + limit_s,
+    )
     console.message(f"waiting until {name} has ended{time}; --urgent takes it back and writes at once")
     progress = kv_progress.Progress(console, expected_s, is_logged=False)
     for state in _read_states(console, other, deadline):
@@ -222,11 +203,12 @@ def follow(
             if change.state == staged_changes.RUNNING:
                 progress.show(change)
     except KeyboardInterrupt, errors.TiercastError:
-        console.message(describe_continuation(change))
+        console.message(change_requests.describe_continuation(change))
         raise
     if change.state == staged_changes.RUNNING:
         raise errors.TimedOutError(
-            f"timed out waiting for {change.waits_for or 'the programs'}", hint=describe_continuation(change)
+            f"timed out waiting for {change.waits_for or 'the programs'}",
+            hint=change_requests.describe_continuation(change),
         )
     _print_end(console, change, say)
     return change
@@ -253,39 +235,30 @@ def _describe_end(change: staged_changes.Change) -> Iterator[str]:
     elif not change.stages:
         yield f"the change {_ENDINGS.get(change.state, change.state)}: {change.cause}"
     else:
-        yield _describe_cause(change)
+        yield change_requests.describe_cause(change)
         yield from _describe_return(change)
 
 
 def _read_states(
     console: session.Session, known: staged_changes.Change, deadline: float
 ) -> Iterator[staged_changes.Change]:
-    """Yield the states of a change until it has ended, or until the deadline. Of a change that another one has
-    followed, only the outcome is left.
-    """
+    """Yield the states of a change until it has ended, or until the deadline."""
     yield known
     now, index = console.clock.monotonic, ""
     poll_s = kv_progress.REDRAW_S if console.has_live_line else key_requests.POLL_S
     while known.state == staged_changes.RUNNING and now() < deadline:
         found = _read_through_outages(console, known.prefix, index, min(poll_s, deadline - now()))
-        last, index = found.change, found.index
-        if last is not None and last.id == known.id:
-            known = last
-        elif outcome := next((one for one in (last.earlier if last else ()) if one.id == known.id), None):
-            known = staged_changes.Change(prefix=known.prefix, **msgspec.structs.asdict(outcome))
-        else:
+        if (state := change_requests.find_state(known, found)) is None:
             raise errors.UnknownOutcomeError("the coordinator no longer knows the change", hint="run the command again")
+        known, index = state, found.index
         yield known
 
 
 def _read_through_outages(console: session.Session, folder: str, index: str, wait_s: float) -> staged_changes.Found:
-    """With an `index`, the coordinator responds when the change has advanced."""
-    deadline, waiting = console.clock.monotonic() + OUTAGE_S, {"index": index, "wait": f"{max(wait_s, 0.1):.1f}s"}
-    ask = key_requests.get("staged", {"prefix": folder, **(waiting if index else {})})
+    deadline = console.clock.monotonic() + change_requests.OUTAGE_S
     while True:
         try:
-            answer = console.client().call(msgspec.structs.replace(ask, timeout_s=wait_s + polling.SLACK_S))
-            return answer.as_(staged_changes.Found)
+            return console.client().call(change_requests.build_read(folder, index, wait_s)).as_(staged_changes.Found)
         except errors.TiercastError as error:
             is_outage = exits.of_code(api_client.code_of(error)) in {exits.Exit.NO_COORDINATOR, exits.Exit.TIMED_OUT}
             if not is_outage or console.clock.monotonic() >= deadline:

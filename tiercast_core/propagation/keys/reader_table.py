@@ -220,6 +220,8 @@ class Table:
         """A host or a set is known for as long as one of its entries is."""
         self._dropped: dict[str, tuple[str, float]] = {}
         """For an account at its limit, the common prefix of its dropped reports, and the time of the last one."""
+        self.arrivals = 0
+        """Counts the reports that list a process, or that change which keys a process uses."""
         self.failures = 0
         """Counts the reports that tell of a new rejection, or come from the successor of a process that has failed."""
 
@@ -230,6 +232,7 @@ class Table:
         old = own.get(key)
         if old is not None and old.ack.number > ack.number:
             return key
+        self.arrivals += key not in self.by_folder.get(ack.prefix, ()) or old is None or old.ack.uses != ack.uses
         replicas = self._find_replicas(account, ack)
         expected_until = self._count_start(starts, ack, old, replicas, now)
         since = old.rejecting_since if old is not None and old.ack.rejected else now

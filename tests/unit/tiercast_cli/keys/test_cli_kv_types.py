@@ -11,7 +11,7 @@ import yaml
 
 from tests.support import history_world, staged_world
 from tiercast.api import base, kv, staged_changes
-from tiercast.common import key_names, key_secrets, key_shapes, key_types
+from tiercast.common import key_names, key_secrets, key_shapes, key_types, limits
 from tiercast.settings import models
 from tiercast_cli.console.output import key_lines
 from tiercast_cli.keys.settings import kv_changes, kv_file, kv_schemas, kv_sites_file, kv_types
@@ -54,6 +54,10 @@ def write_schema(tmp_path, schema):
     return str(path)
 
 
+async def put_as_transaction(world, key, text):
+    await world.call(base.Verb.KV_TXN, kv.Txn(success=(kv.Operation(op="put", key=key, value=text),)))
+
+
 async def test_a_file_arrives_with_its_types_and_its_order(world):
     await apply(world, FILE)
     assert to_json(await read(world)) == WHOLE
@@ -72,20 +76,51 @@ async def test_a_put_keeps_the_type_and_a_text_that_does_not_fit_is_named(world)
     await apply(world, "name: a\nprice: 1\ncount: 2\n")
     for name, text in {"name": "7", "price": "1.10", "other": "7"}.items():
         await run(world, "put", f"shop/{name}", text)
-    await world.put("shop/count", "many")
+    await put_as_transaction(world, "shop/count", "many")
     converter, texts = settings_variables.JsonVariable("CONFIG"), await read(world)
     assert converter.convert(texts)["CONFIG"] == '{"name":"7","price":1.10,"count":"many","other":7}'
     (warning,) = converter.warnings(texts, None)
     assert warning.endswith("arrive as text: count (number)")
 
 
-@pytest.mark.parametrize(("text", "count"), [("many", 1), ("2.50", 0), ("null", 0)])
-async def test_a_conditional_writer_is_warned_of_a_text_that_does_not_fit(world, text, count):
+@pytest.mark.parametrize(("text", "code"), [("many", "usage"), ("2.50", ""), ("null", "")])
+async def test_every_request_but_a_transaction_must_fit_the_type(world, text, code):
     await apply(world, "db: {port: 1}\n")
-    revision = (await world.store.get(b"/kv/shop/db/port")).mod_revision
-    write = staged_changes.Write(key="shop/db/port", value=text, revision=revision)
-    found = await world.call(base.Verb.KV_STAGE, staged_changes.NewChange(writes=(write,), urgent=True))
-    assert ["shop/db/port (number)" in one for one in found.get("warnings", ())] == [True] * count
+    plain = staged_changes.Write(key="shop/db/port", value=text)
+    conditional = msgspec.structs.replace(plain, revision=(await world.store.get(b"/kv/shop/db/port")).mod_revision)
+    for writes in ((conditional,), (staged_changes.Write(key="other/key", value="x"), plain)):
+        await world.call(base.Verb.KV_STAGE, staged_changes.NewChange(writes=writes, urgent=True), code)
+    await world.call(base.Verb.KV_PUT, kv.Put(key="shop/db/port", value=text), code)
+    assert await world.values("shop/") == {"db/port": "1" if code else text}
+
+
+async def test_a_revert_restores_an_earlier_value_that_does_not_fit_with_a_warning(world):
+    for text in ("port: auto\n", "port: 1\n"):
+        await apply(world, text)
+    done = await world.tiercast("kv", "revert", "shop/port", "--yes")
+    assert (done.exit, await world.values("shop/")) == (0, {"port": "auto"})
+    assert "shop/port (number)" in done.stderr
+
+
+@pytest.mark.parametrize("has_types", [False, True])
+@pytest.mark.parametrize("option", ["--yes", "--dry-run"])
+async def test_an_import_with_a_value_that_does_not_fit_writes_nothing(world, tmp_path, has_types, option):
+    await apply(world, "debug: true\n")
+    line = (await run(world, "export", "shop/")) if has_types else '{"key": "shop/debug", "value": "true"}'
+    others = (f'{{"key": "a/{number}", "value": "x"}}' for number in range(limits.KV_TXN_CONDITIONS))
+    (path := tmp_path / "keys.jsonl").write_text("\n".join((*others, line.replace('"true"', '"off"'))))
+    done = await world.tiercast("kv", "import", str(path), option)
+    assert (done.exit, "shop/debug" in done.stderr) == (64, True), done
+    assert await world.values("") == {"shop/debug": "true"}
+
+
+async def test_an_export_with_a_value_that_does_not_fit_is_restored_with_a_warning(world, tmp_path):
+    await apply(world, "debug: true\nport: 1\n")
+    await put_as_transaction(world, "shop/debug", "off")
+    before = await read(world)
+    (path := tmp_path / "keys.jsonl").write_text((await run(world, "export", "shop/")).replace("shop/", "copy/"))
+    done = await world.tiercast("kv", "import", str(path), "--yes")
+    assert (done.exit, "copy/debug (boolean)" in done.stderr, await read(world, "copy/")) == (0, True, before), done
 
 
 async def test_a_put_that_does_not_fit_its_key_changes_nothing(world):
