@@ -132,8 +132,12 @@ async def _write_unless_used(api: transport.Transport, send: _Send) -> _Committe
     return (await send(False)).as_(_Committed)
 
 
+def _is_filled_mapping(values: object) -> bool:
+    return isinstance(values, Mapping) and bool(values)
+
+
 async def update(api: transport.Transport, values: Mapping[str, str | bytes | None], *, urgent: bool = False) -> int:
-    if not isinstance(values, Mapping) or not values:
+    if not _is_filled_mapping(values):
         raise errors.UsageError("`values` must be a mapping with at least one key", hint='write {"shop/port": "8080"}')
     for value in values.values():
         transactions.check_value_size(value)

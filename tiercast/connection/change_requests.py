@@ -38,7 +38,7 @@ def find_state(known: staged_changes.Change, found: staged_changes.Found) -> sta
     if (last := found.change) is None or last.id == known.id:
         return last
     outcome = next((one for one in last.earlier if one.id == known.id), None)
-    return outcome and staged_changes.Change(prefix=known.prefix, **msgspec.structs.asdict(outcome))
+    return None if outcome is None else staged_changes.Change(prefix=known.prefix, **msgspec.structs.asdict(outcome))
 
 
 def incomplete_list_error() -> errors.TimedOutError:
