@@ -20,7 +20,7 @@ from bench.kv import fan_out, load, published, render, settings, site_values, st
 from bench.propagation import lean_agents
 from bench.store import etcd
 from bench.store.ours import HOST
-from tiercast import errors
+from tiercast import errors, transactions
 from tiercast.api import readers
 from tiercast.common import settings as process_settings
 from tiercast_core.propagation.keys import reader_table, turn_grants
@@ -86,7 +86,11 @@ class _Chain:
         """Return the time from the start of a put until the last server has the value."""
         arrivals = fan_out.Arrivals(len(self.servers))
         self._follow(lambda server: arrivals.note(server.value))
-        return await arrivals.time(lambda value: asyncio.to_thread(self._client.put, staged_servers.KEY, value))
+
+        def put(value: str | bytes) -> None:
+            self._client.txn(success=[transactions.Put(staged_servers.KEY, value)])  # a plain put would be staged
+
+        return await arrivals.time(lambda value: asyncio.to_thread(put, value))
 
     async def time_withdrawal(self, reached: int) -> float:
         """Reject a change as soon as it has reached this many servers. Return the time until none of them has it."""

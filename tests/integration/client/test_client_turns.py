@@ -66,6 +66,10 @@ class Folder:
         self.client.put(f"{self.prefix}mode", "old")
         self.client.put(f"{self.prefix}retired", "yes")
 
+    def write(self, name, value):
+        """Set a key without stages, and leave a running change alone."""
+        self.client.txn(success=[tiercast.Put(self.prefix + name, value)])
+
     def _guard(self):
         found = self.system.request(V.KV_GET, kv.Range(key=self.prefix, prefix=True))
         return kv.FolderGuard(prefix=self.prefix, revision=found["revision"], count=len(found["items"]))
@@ -125,7 +129,7 @@ def test_one_process_goes_first_and_the_others_follow_after_the_stage_time(folde
             sorted((one.current.mode, one.current.retired) for one in running) == [("new", "")] + [("old", "yes")] * 4
         )
 
-        folder.client.put(f"{folder.prefix}banner", "sale")
+        folder.write("banner", "sale")
         conditions.until(lambda: all(one.current.banner == "sale" for one in running), "another write arrives")
         assert (
             sorted((one.current.mode, one.current.retired) for one in running) == [("new", "")] + [("old", "yes")] * 4
@@ -173,9 +177,9 @@ def test_a_callback_that_hangs_for_long_is_left_behind_and_repeated_when_it_retu
     with contextlib.ExitStack() as stack:
         stack.callback(release.set)
         settings = stack.enter_context(folder.system.client().settings(folder.prefix, Shop, on_change=use))
-        folder.client.put(f"{folder.prefix}mode", "hangs")
+        folder.write("mode", "hangs")
         conditions.until(lambda: getattr(settings._process.get().caller, "is_hanging", False), "the callback hangs")
-        folder.client.put(f"{folder.prefix}mode", "good")
+        folder.write("mode", "good")
         conditions.until(lambda: seen, "another thread makes the next call")
         folder.await_readers(current=1)
         release.set()
@@ -198,7 +202,7 @@ def test_a_process_whose_callback_hangs_goes_back_too(folder, monkeypatch):
         conditions.until(lambda: seen, "the callback begins")
         folder.abort()
         conditions.until(lambda: hanging.current.mode == "old", "the withdrawn value is gone")
-        folder.client.put(f"{folder.prefix}mode", "other")
+        folder.write("mode", "other")
         conditions.until(lambda: hanging.current.mode == "other", "a later write arrives")
         folder.await_readers(current=0)
 
@@ -217,11 +221,11 @@ def test_a_process_whose_callback_is_busy_leaves_the_first_turn_to_another(folde
         stack.callback(release.set)
         busy = folder.system.client().settings(folder.prefix, Shop, on_change=lambda _: release.wait())
         stack.enter_context(busy)
-        folder.client.put(f"{folder.prefix}banner", "first")
+        folder.write("banner", "first")
         conditions.until(lambda: busy._process.get().last_call, "the callback has begun, and does not return")
         folder.stage(mode="new")
         conditions.until(lambda: folder.change.is_written, "the change reaches the folder")
-        folder.client.put(f"{folder.prefix}banner", "second")
+        folder.write("banner", "second")
         conditions.until(lambda: busy.current.banner == "second", "the busy process knows of the staged change")
 
         idle = stack.enter_context(folder.system.client().settings(folder.prefix, Shop))
@@ -241,7 +245,7 @@ def test_a_callback_whose_truth_value_is_false_is_called_and_acknowledged(folder
 
     seen = Recorder()
     with folder.system.client().settings(folder.prefix, Shop, on_change=seen):
-        folder.client.put(f"{folder.prefix}mode", "new")
+        folder.write("mode", "new")
         conditions.until(lambda: seen == ["new"], "the callback runs")
         folder.await_readers(current=1)
 

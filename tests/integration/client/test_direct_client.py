@@ -128,7 +128,7 @@ def test_a_write_whose_response_is_lost_is_repeated_over_https_without_a_second_
     revision = client.put("a", "1")
     item = client.get("a")
     assert (item.version, item.mod_revision) == (1, revision)
-    assert "kv.txn" in system.https_verbs
+    assert "kv.put" in system.https_verbs
 
 
 def test_a_client_and_its_watch_follow_the_coordinator_to_another_port(system):
@@ -167,7 +167,7 @@ def test_calls_complete_while_the_attempt_to_connect_hangs(system, monkeypatch):
         client = system.client(path="any")
         for number in range(20):
             client.put("a", str(number))
-        assert system.https_verbs.count("kv.txn") == 20
+        assert system.https_verbs.count("kv.put") == 20
     conditions.until(lambda: "tiercast connect" not in [thread.name for thread in threading.enumerate()])
 
 
@@ -177,7 +177,7 @@ def test_a_client_with_a_proxy_opens_no_direct_connection(system, monkeypatch):
     client._api._client._environment = {}
     monkeypatch.setenv("https_proxy", "http://127.0.0.1:1")
     client.put("a", "1")
-    assert system.https_verbs == ["kv.txn"]
+    assert system.https_verbs == ["kv.put"]
 
 
 def test_a_frozen_coordinator_is_noticed_and_the_call_moves_to_https(system, monkeypatch):
@@ -187,7 +187,7 @@ def test_a_frozen_coordinator_is_noticed_and_the_call_moves_to_https(system, mon
     for session in system.direct.sessions:
         session.data_received = lambda _data: None
     client.put("a", "1")
-    assert "kv.txn" in system.https_verbs
+    assert "kv.put" in system.https_verbs
 
 
 @pytest.mark.parametrize("is_blocking", [False, True], ids=["asyncio", "blocking"])

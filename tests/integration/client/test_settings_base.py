@@ -135,5 +135,5 @@ def test_a_later_section_does_not_stop_the_updates_of_a_running_program(system, 
         set_sections(system, central={"tax": "7"})
         system.portal.call(system.stop_listening)  # the program then reads the whole folder again
         system.portal.call(system.listen)
-        client.put("till/tax", "20")
+        client.put("till/tax", "20", urgent=True)
         conditions.until(lambda: (settings.current, settings.error) == (Till(20), None), "the change arrives")
