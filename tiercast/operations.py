@@ -1,5 +1,6 @@
 """The calls of `tiercast.Client` and `tiercast.aio.Client`, written once for both. `Client` documents them."""
 
+import functools
 import os
 import pathlib
 import time
@@ -81,54 +82,65 @@ async def put(
     ttl: float | None = None,
     urgent: bool = False,
 ) -> int:
-    def to_operation() -> kv.Operation:
-        transactions.check_value_size(value)
-        return transactions.request((), [transactions.Put(key, value, lease, ttl)], ()).success[0]
-
     if ttl is not None:
-        return (await _commit(api, kv.Txn(success=(to_operation(),), encoding="base64"))).revision
+        return (
+            await _commit(api, kv.Txn(success=(_to_operation(key, value, lease, ttl),), encoding="base64"))
+        ).revision
     with sessions.Call() as call:
-
-        def send(unless_used: bool) -> Awaitable[api_client.Answer]:
-            def to_ask() -> api_client.Ask:
-                one, condition = to_operation(), unless_used or msgspec.UNSET
-                body = kv.Put(key=one.key, value=one.value, lease=one.lease, encoding="base64", unless_used=condition)
-                return api_client.post(f"{key_requests.KV}/put", msgspec.json.encode(body), call.key)
-
-            if (request := direct_requests.put(key, value, lease, call.key, unless_used=unless_used)) is None:
-                return api.send(to_ask(), call)
-            return api.send_either(request, to_ask, call)
-
+        send = functools.partial(_send_put, api, key, value, lease, call)
         if lease != 0:
             return (await send(False)).as_(_Committed).revision
         if not urgent and (done := await _write_unless_used(api, send)).succeeded:
             return done.revision
-        return await staged_writes.submit(api, [to_operation()], call, urgent=urgent)
+        return await staged_writes.submit(api, [_to_operation(key, value, lease)], call, urgent=urgent)
+
+
+def _to_operation(key: str, value: str | bytes, lease: int, ttl: float | None = None) -> kv.Operation:
+    transactions.check_value_size(value)
+    return transactions.request((), [transactions.Put(key, value, lease, ttl)], ()).success[0]
+
+
+def _send_put(
+    api: transport.Transport, key: str, value: str | bytes, lease: int, call: sessions.Call, unless_used: bool
+) -> Awaitable[api_client.Answer]:
+    def to_ask() -> api_client.Ask:
+        one, condition = _to_operation(key, value, lease), unless_used or msgspec.UNSET
+        body = kv.Put(key=one.key, value=one.value, lease=one.lease, encoding="base64", unless_used=condition)
+        return api_client.post(f"{key_requests.KV}/put", msgspec.json.encode(body), call.key)
+
+    if (request := direct_requests.put(key, value, lease, call.key, unless_used=unless_used)) is None:
+        return api.send(to_ask(), call)
+    return api.send_either(request, to_ask, call)
 
 
 async def delete(api: transport.Transport, key: str, *, prefix: bool = False, urgent: bool = False) -> int:
     (one,) = transactions.request((), [transactions.Delete(key, prefix)], ()).success
     with sessions.Call() as call:
-
-        def send(unless_used: bool) -> Awaitable[api_client.Answer]:
-            body = kv.Delete(key=one.key, prefix=prefix, encoding="base64", unless_used=unless_used or msgspec.UNSET)
-            return api.send(api_client.post(f"{key_requests.KV}/delete", msgspec.json.encode(body), call.key), call)
-
-        if not urgent and (done := await _write_unless_used(api, send)).succeeded:
+        if (
+            not urgent
+            and (done := await _write_unless_used(api, functools.partial(_send_delete, api, one, call))).succeeded
+        ):
             return done.revision
         return await staged_writes.submit(api, [one], call, urgent=urgent)
 
 
+def _send_delete(
+    api: transport.Transport, one: kv.Operation, call: sessions.Call, unless_used: bool
+) -> Awaitable[api_client.Answer]:
+    body = kv.Delete(key=one.key, prefix=one.prefix, encoding="base64", unless_used=unless_used or msgspec.UNSET)
+    return api.send(api_client.post(f"{key_requests.KV}/delete", msgspec.json.encode(body), call.key), call)
+
+
 async def _write_unless_used(api: transport.Transport, send: _Send) -> _Committed:
     """Send a write with the field `unless_used`, or without it to a coordinator that does not know the field."""
-    if api.channel is None or time.monotonic() >= api.channel.is_old_until:
+    if (channel := api.channel) is None or not channel.is_old_until or time.monotonic() >= channel.is_old_until:
         try:
             return (await send(True)).as_(_Committed)
         except errors.UsageError as error:
             if unsupported.parse_error_detail(error.message) != _LACKS_CONDITION:
                 raise
-        if api.channel is not None:
-            api.channel.is_old_until = time.monotonic() + OLD_COORDINATOR_S
+        if channel is not None:
+            channel.is_old_until = time.monotonic() + OLD_COORDINATOR_S
     return (await send(False)).as_(_Committed)
 
 

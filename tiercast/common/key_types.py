@@ -75,6 +75,13 @@ def choose(text: str, codes: str) -> str:
     return STRING if value is text or (isinstance(value, int) and abs(value) > _EXACT_INTEGER) else found
 
 
+def is_misfit(text: str, codes: str) -> bool:
+    """Return whether a program would get a text although it is meant as something else, such as null."""
+    if codes == STRING:
+        return text == "null"
+    return not (codes == NUMBER and JSON_NUMBER.fullmatch(text)) and not choose(text, codes)  # the first is quicker
+
+
 def _decode(text: str, *more_types: str) -> object:
     return key_tree.decode_as(text, {*_CODES, *more_types}, frozenset())
 
@@ -213,11 +220,6 @@ class Types:
     def decode(self, name: str, text: str) -> object:
         """Return the value of a key. A number beyond the range of a float stays text."""
         return text if self.type_of(name, text) == STRING else _decode(text)
-
-    def is_misfit(self, name: str, text: str) -> bool:
-        """Return whether a program would get a text although it is meant as something else, such as null."""
-        codes = self.codes(name, text)
-        return text == "null" if codes == STRING else not choose(text, codes)
 
     def describe_misfits(self, texts: Mapping[str, str]) -> list[str]:
         """Return a warning if any text does not fit the type of its key."""

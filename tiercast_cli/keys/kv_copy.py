@@ -330,7 +330,9 @@ def _check_types(
     names = [one.decode(errors="replace") for one in markers]
     types, typed = key_types.Types(names), {key_types.folder_of(one).encode() for one in names}
     texts = ((one.key, one.value.decode(errors="replace")) for one in (pairs if typed else ()))
-    misfits = {key: text for key, text in texts if types.is_misfit(key.decode(errors="replace"), text)}
+    misfits = {
+        key: text for key, text in texts if key_types.is_misfit(text, types.codes(key.decode(errors="replace"), text))
+    }
     applied = tuple(one.encode() for one in usage.history_prefixes)
     checked = {
         one.key: one

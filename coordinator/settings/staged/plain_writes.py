@@ -23,6 +23,7 @@ from coordinator.settings.staged import folders, surveys, value_types
 from coordinator.state import keys
 from coordinator.store import commands
 from tiercast.api import kv, readers
+from tiercast_core.propagation.keys import reader_table
 
 FRESH_S: Final = 1.0  # for which one survey of the servers serves the writes to a published folder
 REMEMBERED: Final = 10_000  # unused keys
@@ -32,15 +33,27 @@ _Uses = dict[bytes, set[readers.UsedKeys | None]]
 
 
 class _Known:
-    """Which keys are in use. It is forgotten after `FRESH_S`, with the document, and when a new program is heard of."""
+    """Which keys are in use. It is forgotten after `FRESH_S`, when a new program is heard of, and when the document or
+    the record of any folder changes.
+    """
 
     def __init__(self) -> None:
-        self.until, self.document, self.arrivals = -math.inf, object(), 0
+        self.until, self.arrivals, self.document, self.records = -math.inf, 0, object(), object()
+        self.table, self.listings = reader_table.Table(), server_readers.LastListings()
+        """The coordinator's own, from the first use on."""
         self.of_clients: _Uses = {}
         self.of_servers: dict[bytes, _Uses] = {}
         """By the folder about which the servers have been asked."""
         self.unused: set[bytes] = set()
         self.surveying = weakref.WeakValueDictionary[bytes, anyio.Lock]()
+
+    def is_current(self, ctx: context.RequestContext, space: transactions.Keyspace) -> bool:
+        return (
+            self.table.arrivals + self.listings.arrivals == self.arrivals
+            and space.owned.followed is self.records
+            and ctx.state.document is self.document
+            and ctx.clock.monotonic() < self.until
+        )
 
 
 def _list_folders(key: bytes) -> list[bytes]:
@@ -53,9 +66,7 @@ def _list_folders(key: bytes) -> list[bytes]:
 
 def _is_applied(space: transactions.Keyspace, key: bytes) -> bool:
     """A folder whose history comes from the document has no record, but it has the markers of its file."""
-    if key.startswith(space.owned.recorded):
-        return True
-    return bool(marked := space.usage.markers.folders) and not marked.keys().isdisjoint(_list_folders(key))
+    return key.startswith(space.owned.recorded) or key.startswith(space.usage.markers.roots)  # noqa: PIE810 no copy
 
 
 def _needs_type_check(space: transactions.Keyspace, key: bytes, value: bytes) -> bool:
@@ -69,7 +80,11 @@ def can_put_at_once(ctx: context.RequestContext, put: commands.Put, *, unless_us
     assert space is not None, "the leader always has a keyspace"
     if not _is_applied(space, key):
         return True
-    return not _needs_type_check(space, key, put.value) and not (unless_used and _recall_use(ctx, key) is not False)
+    if _needs_type_check(space, key, put.value):
+        return False
+    if not unless_used or (key in (known := ctx.component(_Known)).unused and known.is_current(ctx, space)):
+        return True
+    return not followers.collecting_s(ctx) and _find_use(ctx, space, key) is False
 
 
 async def put(ctx: context.RequestContext, caller: context.Caller, request: kv.Put) -> kv.Done:
@@ -90,7 +105,7 @@ async def delete(ctx: context.RequestContext, caller: context.Caller, request: k
     """Raises the errors of `operations.txn`."""
     if request.unless_used and request.key and (space := await _load_keyspace(ctx)):
         key = key_access.full_prefix(key_access.decode_text(request.key, request.encoding))
-        applied = (*space.owned.recorded, *space.usage.markers.folders) if request.prefix else ()
+        applied = (*space.owned.recorded, *space.usage.markers.roots) if request.prefix else ()
         inside = [(max(one, key), True) for one in applied if owned_folders.overlap(one, key)]
         if inside or _is_applied(space, key):
             access = _authorize(ctx, caller, key)
@@ -122,14 +137,14 @@ async def _may_be_read(ctx: context.RequestContext, selected: folders.Selected) 
 async def _may_be_used(ctx: context.RequestContext, space: transactions.Keyspace, key: bytes) -> bool:
     if await followers.may_lack_reports(ctx, [(key, False)]):
         return True
-    if (is_used := _find_use(ctx, key)) is not None:
+    if (is_used := _find_use(ctx, space, key)) is not None:
         return is_used
     folder = folders.choose(space.owned, [(key, False)], b"")
     async with ctx.component(_Known).surveying.setdefault(folder, anyio.Lock()):
-        if _find_use(ctx, key) is None:
+        if _find_use(ctx, space, key) is None:
             uses = await _ask_servers(ctx, folder)
-            _refresh(ctx).of_servers[folder] = uses
-        return _find_use(ctx, key) is not False
+            _refresh(ctx, space).of_servers[folder] = uses
+        return _find_use(ctx, space, key) is not False
 
 
 async def _ask_servers(ctx: context.RequestContext, folder: bytes) -> _Uses:
@@ -140,15 +155,10 @@ async def _ask_servers(ctx: context.RequestContext, folder: bytes) -> _Uses:
     return _collect((one.prefix, one.uses or None) for one in seen.programs)
 
 
-def _recall_use(ctx: context.RequestContext, key: bytes) -> bool | None:
-    return None if followers.collecting_s(ctx) else _find_use(ctx, key)
-
-
-def _find_use(ctx: context.RequestContext, key: bytes) -> bool | None:
+def _find_use(ctx: context.RequestContext, space: transactions.Keyspace, key: bytes) -> bool | None:
     """Return whether a key is on trial or a known program uses it, or None if the servers must be asked."""
-    assert ctx.kv is not None, "the leader always has a keyspace"
-    known, above = _refresh(ctx), _list_folders(key)
-    for stored in filter(None, map(ctx.kv.owned.staged.get, above)):
+    known, above = _refresh(ctx, space), _list_folders(key)
+    for stored in filter(None, map(space.owned.staged.get, above)):
         if stored.is_running and stored.writes_any([(key, False)]):
             return True
     if key in known.unused:
@@ -165,11 +175,12 @@ def _find_use(ctx: context.RequestContext, key: bytes) -> bool | None:
     return False
 
 
-def _refresh(ctx: context.RequestContext) -> _Known:
-    known, table, now = ctx.component(_Known), ctx.component(followers.Reports).table, ctx.clock.monotonic()
-    arrivals = table.arrivals + ctx.component(server_readers.LastListings).arrivals
-    if now >= known.until or arrivals != known.arrivals or ctx.state.document is not known.document:
-        known.until, known.arrivals, known.document = now + FRESH_S, arrivals, ctx.state.document
+def _refresh(ctx: context.RequestContext, space: transactions.Keyspace) -> _Known:
+    if not (known := ctx.component(_Known)).is_current(ctx, space):
+        table, now = ctx.component(followers.Reports).table, ctx.clock.monotonic()
+        known.table, known.listings = table, ctx.component(server_readers.LastListings)
+        known.until, known.arrivals = now + FRESH_S, table.arrivals + known.listings.arrivals
+        known.document, known.records = ctx.state.document, space.owned.followed
         running = ((folder, one.ack.uses) for folder, own in table.by_folder.items() for one in own.values())
         failed = ((one.prefix, one.uses or None) for one in table.find_ended(keys.KV.decode(), now))
         known.of_clients, known.of_servers, known.unused = _collect((*running, *failed)), {}, set()
