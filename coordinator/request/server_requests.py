@@ -6,6 +6,7 @@ Invariants:
 - No connection carries more requests than its peer accepts. A further request waits for its turn.
 - All calls of `call_each` together use at most half of a connection's capacity, so they do not delay a single call.
 - A signed request gets its number when it is sent, so requests reach a server in the order of their numbers.
+- A server that moves from the coordinator to its site's relay does not count as offline for a single call.
 """
 
 import itertools
@@ -26,6 +27,8 @@ from tiercast_core.trust import signing
 
 TIMEOUT_S = 10.0  # the API request that waits for the response times out after 30 s
 DETAIL_CHARACTERS = 200
+MOVING_S = 1.0
+"""How long after a server has closed its connection a site relay may still be about to report that server."""
 
 Peer = names.ServerId | names.LinkId
 """A server agent by its server's id, or a site relay by its connection."""
@@ -168,11 +171,27 @@ class ServerRequests:
         request: Request | Signed[Request],
         within_s: float | None = None,
     ) -> Response | Failure:
-        """Send a request, and return the response or the failure."""
+        """Send a request, and return the response or the failure. An unsigned request changes nothing, so it is
+        sent once more if the server has replaced its connection before responding.
+        """
         call = _Call(is_bulk=False)
         with anyio.move_on_after(within_s or TIMEOUT_S):
             await self._exchange(call, operation, peer, request)
+            is_repeatable = call.result[0] == requests.LOST and not operation.signed
+            if (is_repeatable or not call.is_sent) and await self._is_connected_again(peer):
+                call = _Call(is_bulk=False)
+                await self._exchange(call, operation, peer, request)
         return self._response(call, operation, peer)
+
+    async def _is_connected_again(self, peer: Peer) -> bool:
+        """Return whether a server is connected. Wait for a server that has only just closed its connection."""
+        if not isinstance(peer, str) or (facts := self._machine.convergence.facts.get(peer)) is None:
+            return False
+        wait_s = facts.since + MOVING_S - self._clock.monotonic() if facts.heard else 0.0
+        with anyio.move_on_after(wait_s):
+            while wait_s > 0 and self._route(peer) is None:
+                await anyio.sleep(limits.ROLLUP_FLUSH_S)
+        return self._route(peer) is not None
 
     async def call_each[Key, Request, Response](
         self,

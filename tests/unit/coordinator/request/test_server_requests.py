@@ -24,7 +24,7 @@ class Site:
 
     def __init__(self):
         ack = SimpleNamespace(epoch=names.Epoch(7, 0), program="0.2.0")
-        facts = {server: SimpleNamespace(ack=ack, links=[1]) for server in SERVERS}
+        facts = {server: SimpleNamespace(ack=ack, links=[1], heard=True, since=0.0) for server in SERVERS}
         self.convergence = SimpleNamespace(facts=facts, targets={})
         self.served = SimpleNamespace(content=SimpleNamespace(admissions={}))
         self.pending = {}
@@ -83,6 +83,35 @@ async def test_abandoned_requests_keep_their_slots_and_a_further_one_is_busy_rat
     assert isinstance(failure.error, errors.BusyError)
     await site.respond()
     assert len(site.requests) == 0
+
+
+@pytest.mark.parametrize("is_in_flight", [False, True])
+async def test_a_request_reaches_a_server_that_is_moving_to_its_relay(is_in_flight):
+    site, results = Site(), []
+
+    async def call():
+        results.append(await site.requests.try_call(operations.METRICS, SERVERS[0], None))
+
+    site.link = site.link if is_in_flight else None
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(call)
+        await anyio.wait_all_tasks_blocked()
+        site.link = None
+        await site.respond(requests.LOST)
+        site.link = names.LinkId(2)
+        while not results:
+            await site.respond(data=b"[]")
+    assert results == [()]
+
+
+async def test_a_request_does_not_wait_for_a_server_that_has_been_offline_for_a_while():
+    site = Site()
+    site.link, site.convergence.facts[SERVERS[0]].since = None, -server_requests.MOVING_S
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(site.requests.try_call, operations.METRICS, SERVERS[0], None)
+        await anyio.wait_all_tasks_blocked()
+        site.link = names.LinkId(2)
+    assert not site.pending
 
 
 async def test_signed_requests_are_sent_in_the_order_of_their_numbers():
