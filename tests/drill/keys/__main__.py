@@ -14,7 +14,7 @@ import tempfile
 
 from bench.demo import cluster
 from tests.drill import network
-from tests.drill.keys import play, replicas, restores, wrong_values
+from tests.drill.keys import play, replicas, restores, writers, wrong_values
 from tests.drill.keys import system as systems
 from tests.support import installation, outage_system, seeds
 
@@ -27,6 +27,7 @@ def main():
     parser.add_argument("--etcd", action="store_true", help="keep the store in etcd")
     parser.add_argument("--only-restores", action="store_true", help="only play the restores with which a drill ends")
     parser.add_argument("--replicas", action="store_true", help="instead, change the settings of replicas with turns")
+    parser.add_argument("--writers", action="store_true", help="instead, let several accounts correct each other")
     parser.add_argument("--wrong-values", action="store_true", help="instead, write wrong values at ten branches")
     parser.add_argument(
         "--program",
@@ -48,11 +49,15 @@ def main():
         if options.replicas:
             (turns := replicas.Drill(system, options.seed)).play()
             drill.violations, drill.counts["requests to replicas"] = turns.violations, turns.requests
+        elif options.writers:
+            (writing := writers.Drill(system, program.with_name("python"), options.seed)).play()
+            drill.violations = writing.violations
+            drill.counts.update(sorted(f"exit code {one.code}" for one in writing.commands))
         elif not options.only_restores:
             drill.play(options.seconds)
-        if system.etcd is not None and not drill.violations:
+        if system.etcd is not None and not (drill.violations or options.writers):
             drill.violations += restores.play(system, options.seed)
-        if not (drill.violations or options.replicas):
+        if not (drill.violations or options.replicas or options.writers):
             drill.violations += restores.play_with_expiring_keys(system)
         print(", ".join(f"{name}: {count}" for name, count in drill.counts.items()), *drill.violations, sep="\n")
         if drill.violations:

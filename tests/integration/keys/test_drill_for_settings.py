@@ -21,3 +21,12 @@ def test_a_wrong_value_harms_one_site_or_one_replica_and_goes_back_without_any_o
     done = subprocess.run(command, cwd=pytestconfig.rootpath, capture_output=True, text=True, check=False)
     outcome = done.returncode, done.stdout.count("exit code")
     assert outcome == (0, len(wrong_values.CASES)), done.stdout + done.stderr
+
+
+@pytest.mark.parametrize(
+    "options", [pytest.param([], id="raft"), pytest.param(["--etcd"], id="etcd", marks=pytest.mark.etcd)]
+)
+def test_the_newest_of_several_writers_wins_and_releases_no_untried_value(pytestconfig, options):
+    command = [sys.executable, "-m", "tests.drill.keys", "--seed", "1", "--writers", *options]
+    done = subprocess.run(command, cwd=pytestconfig.rootpath, capture_output=True, text=True, check=False)
+    assert (done.returncode, "exit code 11" in done.stdout) == (0, True), done.stdout + done.stderr
