@@ -12,10 +12,11 @@ from coordinator.api.etcd import forwarded_writes
 from coordinator.keyspace.stages import verdicts, withdrawals
 from coordinator.request import change_events
 from coordinator.settings import server_readers
+from coordinator.settings.staged import surveys, watching
 from coordinator.status.problems import of_site_values, of_staged_settings
 from coordinator.store import commands
 from tests.support import conditions, site_world, staged_world
-from tiercast.api import base, holds, kv, readers, site_values, staged_changes
+from tiercast.api import base, holds, kv, readers, request_metrics, site_values, staged_changes
 from tiercast.common import limits
 from tiercast_cli.console.output import printing
 from tiercast_cli.keys import kv_programs
@@ -62,6 +63,34 @@ def problems(world):
 
 def pause_at(world, paused, **wanted):
     world.pauses_at = lambda site, values: site == paused and wanted.items() <= values.items()
+
+
+async def test_a_change_that_goes_back_during_its_watch_opens_a_problem(world, monkeypatch):
+    ctx, observe = world.served.ctx, surveys.observe
+    monkeypatch.setattr(ctx, "deps", msgspec.structs.replace(ctx.deps, is_quick=False))
+    done = await world.kv_apply(HELLO, SECTIONS, "--stage-time", "0s")
+    assert (done.exit, "watches the change for 10m" in done.out, problems(world)) == (0, True, [])
+
+    worse = {"state": readers.REJECTED, "revision": 1, "metrics": request_metrics.Summary(is_worse=True)}
+
+    async def observe_errors(*arguments):
+        found = await observe(*arguments)
+        found.programs[:] = [msgspec.structs.replace(one, **worse) for one in found.programs]
+        return found
+
+    monkeypatch.setattr(surveys, "observe", observe_errors)
+
+    def has_gone_back():
+        for site in ("b3", "b4"):
+            watching.notice_failure(ctx, site)
+        return world.change.state == staged_changes.WENT_BACK
+
+    await conditions.eventually(has_gone_back)
+    assert await world.everywhere("banner") == WELCOME
+    assert ["in till/ by admin went back" in one for one in problems(world)] == [True]
+    assert "in till/ by admin went back" in (await world.tiercast("status")).out
+    assert "by admin went back" in (await world.tiercast("kv", "history", "till/", "--prefix")).stderr
+    assert "went back during its watch" in (await world.tiercast("events")).out
 
 
 async def test_a_good_change_passes_its_stages_and_reaches_the_folder_last(world):
