@@ -413,6 +413,11 @@ TABLES: Mapping[str, Source] = {
     "kv-settings-idle": Source("kv-settings-idle", _idle_settings, ("etcd",)),
     "kv-site-values": Source("kv-site-values", _site_values),
     "kv-staged": Source("kv-staged", _with_baselines(_with_unit("ms", 1)), ("etcd",)),
+    "kv-waits": Source("kv-waits", _with_baselines(lambda ms: f"{ms / 1000:.1f} s")),
+    "kv-folders": Source("kv-folders", _with_baselines(_with_unit("ms", 1))),
+    "kv-folders-cpu": Source(
+        "kv-folders", _list_figure(("Work", "CPU time of the server"), "cpu_ms", _with_unit("ms", 1))
+    ),
     "kv-baseline": Source("kv-baseline", _with_baselines(_FINE_MS)),
     "startup": Source("startup", _list_figure(("Command", "Time"), "elapsed_ms", _MS)),
     "outbox-send": Source("outbox-send", _outbox_send, ("nats",)),

@@ -55,9 +55,12 @@ class World:
         places: Mapping[str, addresses.ServerAddress] = addresses.PLACES,
         command_s: float | None = None,
         program: str = "",
+        *,
+        has_short_times: bool = True,
     ) -> None:
         """Create the temporary directory. `places` maps the name of each server that may be started to its site
         and address. `command_s` replaces the default timeout of a command, and `program` this installation's command.
+        Without `has_short_times`, programs need as long to count as ready, and stages last as long, as in production.
         """
         self._command_s = command_s or COMMAND_S
         self._addresses, self._program = places, program
@@ -77,7 +80,7 @@ class World:
         self._environment = {
             "PATH": os.pathsep.join((*folders, os.environ.get("PATH", os.defpath))),
             "LANG": "C.UTF-8",
-            "TIERCAST_QUICK_READINESS": "1",
+            **({"TIERCAST_QUICK_READINESS": "1"} if has_short_times else {}),
             "HOME": str(self.root),
             contexts.VARIABLE: str(self.context_file),
             "TIERCAST_DEFAULT_USER": "root",  # the programs run as the user of the demo, whoever that is

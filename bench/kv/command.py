@@ -32,6 +32,7 @@ from bench.kv import (
     site_values,
     staged,
     systems,
+    waits,
 )
 from bench.kv import published as published_keys
 from bench.propagation.report import results
@@ -153,6 +154,12 @@ def _count(flag: str, allowed: click.IntRange, default: int, text: str) -> Calla
     help="Measure good and rejected staged changes at this many sites instead, and the restart by `kv exec`.",
 )
 @click.option(
+    "--waits",
+    "wait_times",
+    type=click.Choice(("default", "short")),
+    help="Measure how long commands wait for real programs instead, with the default times or a development server's.",
+)
+@click.option(
     "--baseline",
     "other_command",
     type=click.Path(exists=True, dir_okay=False, executable=True, resolve_path=True),
@@ -200,7 +207,7 @@ def kv(  # noqa: PLR0913 one for each option
     restart_keys: int | None = None, import_keys: int | None = None, memory_percent: int | None = None,
     stores: Sequence[str] = tuple(python_client.STORES), programs: int | None = None, idle_programs: int | None = None,
     value_sites: int | None = None, large_keys: int | None = None, staged_sites: int | None = None,
-    other_command: str | None = None, folder_count: int | None = None,
+    other_command: str | None = None, folder_count: int | None = None, wait_times: str | None = None,
 ) -> int:  # fmt: skip
     """Measure the puts, gets, watches and failover of the key-value store, and compare them with etcd."""
     if compares_clients:
@@ -222,6 +229,8 @@ def kv(  # noqa: PLR0913 one for each option
     with asyncio.Runner(loop_factory=event_loop.factory()) as runner:
         if chosen := next((measure for option, measure in alternatives if option), None):
             result = runner.run(chosen())
+        elif wait_times:
+            result = waits.measure(has_short_times=wait_times == "short")
         elif idle_programs:
             result = [one for store in stores for one in runner.run(idle_reports.measure(idle_programs, store))]
         elif restart_keys or large_keys or memory_percent:

@@ -30,7 +30,7 @@ if [ "${1:-}" = quick ]; then
   herd="--servers 40 --rounds 1" idle="--servers 40 --sites 4 --seconds 2" documents="--servers 20,40 --rounds 1"
   convergence="--revisions 1" kv="--seconds 0.2 --failovers 0" store="--rounds 1 --seconds 0.1"
   kv_python="--seconds 0.2 --members 1" kv_keys=1000 kv_memory=1 outbox="--entries 200"
-  staged="10 --changes 1" puts="--changes 1"
+  staged="10 --changes 1" puts="--changes 1" waits=short folders=4
   value_sites=100 kv_large=100 kv_import=100 programs=4 renders=2 starts=1 watchers="--events 50 --watchers 50 --changes 2" applications="--changes 1 --branches 2"
   chain="--sites 3 --sites 5 --changes 1" branches="--branches 2 --changes 1 --idle-seconds 1"
   lines="--servers 4 --sites 2 --only change --revisions 1 --line 80ms,256kbit" lines_large=$lines
@@ -40,7 +40,7 @@ else
   herd="--servers 1000 --rounds 2" idle="--servers 1000 --sites 10 --seconds 15" documents="--rounds 2"
   convergence="--revisions 10" kv="--seconds 7 --failovers 3" store="--rounds 1 --seconds 1"
   kv_python="--seconds 2" kv_keys=300000 kv_memory=100 outbox="--entries 10000"
-  staged="1000 --changes 5" puts="--changes 100"
+  staged="1000 --changes 5" puts="--changes 100" waits=default folders=2000
   value_sites=1000 kv_large=100000 kv_import=20000 programs=1000 renders=100 starts=40 watchers= applications="--changes 8"
   chain="--changes 5" branches="--branches 100 --changes 7 --uplink 20Mbit"
   lines="--servers 100 --sites 10 --revisions 9 --only change --only reconnect"
@@ -59,6 +59,7 @@ section lines             lines $lines --peers etcd,nats-leaf
 section kv-python         kv --python $kv_python
 section branches          chain $branches
 section kv-settings       kv --settings $programs
+section kv-waits          kv --waits $waits
 readme=("${sections[@]}")
 section kv                kv $kv --system etcd-api --system etcd --events 1 --watchers 0
 section kv-restart        kv --restart $kv_keys
@@ -74,6 +75,7 @@ section applications      applications $applications
 section kv-settings-idle  kv --idle-settings $((5 * programs))
 section kv-site-values    kv --site-values $value_sites
 section kv-staged         kv --staged $staged
+section kv-folders        kv --folders $folders
 headline=("${sections[@]}")
 section product-1KiB      propagation $tree --document-size $small --revisions $of_small --peers all --also-tls --rounds 2
 section propagation-1KiB  propagation $tree --document-size $small --revisions $of_small --mode lean --peers tree-python --also-tls --rounds 2

@@ -167,6 +167,13 @@ def test_good_and_rejected_changes_reach_the_simulated_servers_and_each_has_a_ba
 
 
 @pytest.mark.system
+def test_each_wait_for_real_programs_has_a_baseline() -> None:
+    found = run_bench("--waits", "short")
+    works = [work for work, figure in found if figure == "work_ms"]
+    assert [found[work, "baseline_ms"] > 0 < found[work, "work_ms"] for work in works] == [True] * 6
+
+
+@pytest.mark.system
 def test_the_puts_of_two_installations_are_compared() -> None:
     found = run_bench("--baseline", str(installation.command()))
     assert len([figure for (_, figure), value in found.items() if figure == "baseline_ms" and value > 0]) == 4

@@ -99,8 +99,10 @@ def save_every_section(tmp_path):
         (f"{name}, export, 9 keys", "elapsed_s", seconds) for name, seconds in (("tiercast", 3.0), ("etcd", 2.0))
     ]
     save_chain(tmp_path, file="kv-large", figures=[*exports, ("relay with an etcd port", "rss_bytes", 2**26)])
-    for file in ("kv-staged", "kv-baseline"):
+    for file in ("kv-staged", "kv-waits", "kv-baseline"):
         save_chain(tmp_path, file=file, figures=[("Work; Other", "work_ms", 30), ("Work; Other", "baseline_ms", 20)])
+    folders = [("Work; Other", "work_ms", 30), ("Work; Other", "baseline_ms", 20), ("new folders", "cpu_ms", 5)]
+    save_chain(tmp_path, file="kv-folders", figures=folders)
     save_chain(tmp_path, file="lines", figures=LINES)
     sends = (
         ("nats, 1 x 9", "branch_cpu_us_per_entry", 400),
