@@ -189,7 +189,7 @@ class ServerRequests:
             return False
         wait_s = facts.since + MOVING_S - self._clock.monotonic() if facts.heard else 0.0
         with anyio.move_on_after(wait_s):
-            while wait_s > 0 and self._route(peer) is None:
+            while wait_s > 0 and self._route(peer) is None:  # noqa: ASYNC110 too rare to deserve an event
                 await anyio.sleep(limits.ROLLUP_FLUSH_S)
         return self._route(peer) is not None
 
