@@ -75,6 +75,21 @@ async def read_content(space: transactions.Keyspace, folder: bytes) -> tuple[eva
     return content, space.owned.table_of(folder)
 
 
+async def read_written(
+    ctx: context.RequestContext, space: transactions.Keyspace, folder: bytes
+) -> tuple[evaluation.FolderState, site_table.Table]:
+    """Like `read_content`, but a site that a deferred change holds has the values that have been written for it."""
+    content, table = await read_content(space, folder)
+    if (stored := space.owned.staged.get(folder)) is None or not stored.is_held:
+        return content, table
+
+    def release(sites: sections.Audience) -> site_table.Table:
+        released = evaluation.evaluate(sites, table, content, content, is_return=True).next_table
+        return table if released is table else site_table.decode(site_table.encode(released), stored.revision)
+
+    return content, await long_work.run(release, audience(ctx, folder))
+
+
 async def evaluate_write(
     ctx: context.RequestContext,
     folder: bytes,

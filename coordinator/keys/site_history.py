@@ -44,7 +44,7 @@ async def read(
 
     async with space.hold(folder):
         await space.usage.catch_up(space.history.written)
-        content, table = await site_changes.read_content(space, folder)
+        content, table = await site_changes.read_written(ctx, space, folder)
         recorded = space.history.index.keys_in([(folder, commands.prefix_end(folder))])
         recorded.update(folder + name for name in content.base.entries)
         recorded.update(keys.folder_record(kind, folder) for kind in (keys.KV_SECTIONS, keys.KV_SCHEMAS))

@@ -33,7 +33,7 @@ async def read(
     audience = site_changes.audience(ctx, folder)
     async with space.hold(folder):  # the keys and the table must belong to one revision
         revision = (await space.store.scan(folder, limit=1)).revision
-        content, table = await site_changes.read_content(space, folder)
+        content, table = await site_changes.read_written(ctx, space, folder)
     access.charge(len(content.base.entries) + len(table.cells))
     if site:
         audience = audience._replace(sites={site: audience.sites[site]})

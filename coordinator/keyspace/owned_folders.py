@@ -138,7 +138,7 @@ class OwnedFolders:
 
     def early_stages_ended_by(self, selected: Sequence[tuple[bytes, bool]]) -> list[bytes]:
         """Return the folders whose change is in an early stage, and writes one of these keys."""
-        early = (one for one in self.staged_changes_of(selected) if one.is_running and not one.change.is_written)
+        early = (one for one in self.staged_changes_of(selected) if one.is_running and not one.change.is_in_folder)
         return [one.change.prefix.encode() for one in early if one.writes_any(selected)]
 
     def saved_stages(self, key: bytes) -> staged_changes.SavedStages | None:

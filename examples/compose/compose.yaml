@@ -1,10 +1,11 @@
-# Tiercast and an application that uses it. Run `make dist` in the checkout, and then `docker compose up` here.
+# Tiercast and an application that uses it. Start both with `docker compose up`.
 services:
   tiercast:
     build: ../..
     hostname: tiercast
     environment:
       TIERCAST_APP_DIR: /credentials     # receives the application's token and certificate
+      TIERCAST_APP_USER: "1000"          # the user ID of the application
     volumes:
       - data:/var/lib/tiercast
       - credentials:/credentials
@@ -22,7 +23,7 @@ services:
     build:
       context: ../..
       dockerfile: examples/compose/app.Dockerfile
-    user: "10001"                        # the user of Tiercast, who owns the credentials
+    user: "1000"
     environment:
       TIERCAST_CONTEXT_FILE: /credentials/contexts.yaml
     volumes:

@@ -36,7 +36,7 @@ from nodeagent.basedrole import events, fallback
 from tiercast.common import backoff, durations, limits
 from tiercast_core import names, role
 from tiercast_core.document import long_stops, references, secret_references
-from tiercast_core.propagation.protocol import ack_bounds, messages
+from tiercast_core.propagation.protocol import ack_bounds, messages, role_details
 
 GOOD_AFTER_S = limits.CRASH_WINDOW_S
 STARTING = role.Report(role.Health.PROGRESSING, "starting", "the role has not reported its health yet")
@@ -370,11 +370,11 @@ class RoleMachine:
 
     def _describe_running(self) -> str:
         if self.running is None:
-            return "the role is not running"
+            return role_details.NOT_RUNNING
         if self.running == self.desired:
-            return "the role is being stopped" if self.phase is Phase.STOPPING else "the new parameters are running"
+            return role_details.STOPPING if self.phase is Phase.STOPPING else role_details.describe_parameters("new")
         which = "last good" if self.running in (self.good, self._with_new_secrets(self.good)) else "previous"
-        return f"the {which} parameters are {'being stopped' if self.phase is Phase.STOPPING else 'running'}"
+        return role_details.describe_parameters(which, is_stopping=self.phase is Phase.STOPPING)
 
     def _reconcile(self, now: float) -> tuple[events.RoleOutput, ...]:
         """Start the next operation that brings the role closer to its wanted parameters. No operation starts while

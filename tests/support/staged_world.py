@@ -26,6 +26,12 @@ class World(site_world.World):
         self.offline, self.seen = set(), {site: [] for site in BRANCHES}
         self.stopped = set()
         """The offline sites that have announced their shutdown."""
+        self.ends = {}
+        """For each site without a running till, how and how long ago the last one has ended."""
+        self.survives = False
+        """Whether a till that rejects its values keeps running."""
+        self.fields = {}
+        """Further fields of the reports of each site."""
         self.reads, self.ignores_types = "/kv/till/", False
         self.pauses_at = lambda _site, _values: False
         """Whether a till has not answered yet."""
@@ -42,7 +48,7 @@ class World(site_world.World):
     async def _observe(self, ctx, question):
         folder, sites = question.folder, question.sites
         requested_at, programs = ctx.clock.monotonic(), []
-        for site in sorted(set(sites).intersection(BRANCHES) - self.offline):
+        for site in sorted(set(sites).intersection(BRANCHES) - self.offline - self.ends.keys()):
             if not (reader_table.overlap(folder, self.reads) and (values := await self.at(site, self.reads.encode()))):
                 continue  # a till starts once its folder has keys
             self.seen[site].append(values)
@@ -50,16 +56,22 @@ class World(site_world.World):
             state = readers.WAITING if self.pauses_at(site, values) else state
             place = {"host": f"{site}-a", "server": f"{site}-a", "site": site, "running_s": 1000.0}
             place["ignores_types"] = self.ignores_types
-            programs.append(
-                readers.Reader(prefix=self.reads, program="till", pid=1, state=state, reason=REASON, **place)
-            )
+            place |= {"revision": 1, "rejected": 2} if self.survives and state == readers.REJECTED else {}
+            fields = {"state": state, "reason": REASON} | place | self.fields.get(site, {})
+            programs.append(readers.Reader(prefix=self.reads, program="till", pid=1, **fields))
         offline = {f"{site}-a" for site in self.offline}
         return observations.Observation(
             requested_at, programs, offline, offline_sites=self.offline, is_system_frozen=surveys.is_system_frozen(ctx),
             invalid_sites=ctx.kv.owned.table_of(folder.encode()).invalid_sites,
             frozen={one.site for one in ctx.state.holds if one.kind == holds.FREEZE and one.site},
             stopped={f"{site}-a" for site in self.stopped},
+            departures=[self._depart(site) for site in self.ends if site in sites and site not in self.offline],
         )  # fmt: skip
+
+    def _depart(self, site):
+        (end, age_s), place = self.ends[site], {"host": f"{site}-a", "server": f"{site}-a", "site": site}
+        till = readers.Reader(prefix=self.reads, program="till", pid=0, state=readers.DOWN, age_s=age_s, **place)
+        return reader_table.Departure(till, end)
 
     async def start(self, values, stages=("site:b1", "2"), *, schema=None, sections=None, code="", **how):
         """Start a staged change without following it. With the `code` None, the request may be refused."""

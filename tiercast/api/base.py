@@ -163,8 +163,6 @@ class Planned(msgspec.Struct, frozen=True):
     """The work of other accounts because of which an apply needs `overwrite`."""
     obstacles: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
     """Why an apply with the same options would be rejected now, such as a freeze or a rollout in progress."""
-    replaces: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
-    """What an apply would end without `overwrite`: the rollouts of `replace`, and the account's prepared revision."""
 
 
 @api_stages.with_options(..., "overwrite")
@@ -503,6 +501,8 @@ class StagedSettings(msgspec.Struct, frozen=True):
     stage: int
     stages: int
     waits_for: str
+    is_untried: bool = False
+    """Whether the folder has the change, which waits for the first of its readers to return."""
 
 
 class StatusView(msgspec.Struct, frozen=True):
@@ -687,8 +687,6 @@ class RevisionView(msgspec.Struct, frozen=True):
     """Whether `outcome` is `aborted` because a later change has replaced the release."""
     reason: str | msgspec.UnsetType = msgspec.UNSET
     """If the request has `reasons`, why the release was aborted or reverted, or an empty string."""
-    discarded_by: str | msgspec.UnsetType = msgspec.UNSET
-    """If the revision was only prepared, the other account that has withdrawn or replaced it."""
 
 
 class HistoryView(msgspec.Struct, frozen=True):

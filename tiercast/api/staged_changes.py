@@ -16,9 +16,9 @@ NO_STAGES = ("none",)
 FIRST_REPORTS = "the first reports"  # what a stage waits for until the programs have been asked
 RUNNING, PASSED, WENT_BACK, STUCK = "running", "passed", "went_back", "stuck"
 ABORTED, SUPERSEDED, REJECTED = "aborted", "superseded", "rejected"
-_State = Annotated[str, decoding.open_enum(RUNNING, PASSED, WENT_BACK, STUCK, ABORTED, SUPERSEDED, REJECTED)]
 STAGED, CONFLICT, BUSY, COLLECTING = "staged", "conflict", "busy", "collecting"
 AT_ONCE = UNREAD, FAILING, UNTRIED, DIRECT, PROVEN = "unread", "failing", "untried", "direct", "proven"
+_State = Annotated[str, decoding.open_enum(RUNNING, PASSED, WENT_BACK, STUCK, ABORTED, SUPERSEDED, REJECTED, UNTRIED)]
 _Outcome = Annotated[str, decoding.open_enum("", STAGED, *AT_ONCE, CONFLICT, BUSY, COLLECTING)]
 
 
@@ -89,6 +89,10 @@ class Stage(msgspec.Struct, frozen=True, kw_only=True):
     """Those of `sites` that have gone offline with the change before they could confirm it."""
     is_brief: bool = False
     """Whether earlier stages try all values and common labels of these sites, whose programs only have to get ready."""
+    run_s: float = 0.0
+    """For how long the programs of these sites are expected to try the change, including the time after a restart."""
+    without_programs: tuple[str, ...] = ()
+    """Those of `sites` at which no program is known to read the folder."""
 
 
 class Outcome(msgspec.Struct, frozen=True, kw_only=True):
@@ -115,7 +119,7 @@ class Change(msgspec.Struct, frozen=True, kw_only=True):
     state: _State = RUNNING
     """`stuck` means that the change should have gone back, but that its values are still in the folder. `rejected`
     means that the values stay, because the programs that reject them had not confirmed the previous ones, or
-    because `auto_revert` is false.
+    because `auto_revert` is false. `untried` means that a deferred change waits for a program to try it.
     """
     stages: tuple[Stage, ...] = ()
     stage: int = 1
@@ -156,6 +160,10 @@ class Change(msgspec.Struct, frozen=True, kw_only=True):
     """The folder's previous staged changes, newest first."""
     warnings: tuple[str, ...] = ()
     """The stages whose own sites cannot try the change."""
+    is_deferred: bool = False
+    """Whether the folder has had the change from the start, because all its readers were offline. Their sites keep the
+    earlier values until their stage begins.
+    """
 
     @property
     def is_in_last_stage(self) -> bool:
@@ -163,8 +171,12 @@ class Change(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_written(self) -> bool:
-        """Whether the change has reached the folder's own keys."""
+        """Whether the change has reached the folder's own keys, and all its sites."""
         return self.is_in_last_stage and self.is_delivered
+
+    @property
+    def is_in_folder(self) -> bool:
+        return self.is_written or self.is_deferred
 
     @property
     def reached_sites(self) -> list[str]:
@@ -178,7 +190,7 @@ class Found(msgspec.Struct, frozen=True, kw_only=True):
     """
     outcome: _Outcome = ""
     """What becomes of a new change. It is written at once if no program reads its values (`unread`), if all such
-    programs reject the present values or are down (`failing`), if none can try it (`untried`), if they have
+    programs reject the present values or are down (`failing`), if none can try it yet (`untried`), if they have
     already run with the new values (`proven`), or on request (`direct`). Nothing is written if a condition is false or
     another change has just come first (`conflict`), if a change of other keys is running (`busy`), or if the
     list of programs is still incomplete (`collecting`).

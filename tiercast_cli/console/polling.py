@@ -59,6 +59,10 @@ class Poller(polling.Poller):
         if self._console.terminal or self._console.clock.monotonic() - self._printed_at >= self._pause_s:
             self._print_if_changed(line, state or line)
 
+    def report_step(self, line: str) -> None:
+        """Print a progress line that even a quiet log must have."""
+        self._print_if_changed(line, line)
+
     def _print_if_changed(self, line: str, state: str) -> None:
         if self._console.terminal or state != self._reported:
             self._console.progress(line)

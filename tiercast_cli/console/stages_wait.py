@@ -10,6 +10,11 @@ PATH, current = waiting.STAGES, waiting.current_stages
 _HALTED = {"stopped": exits.Exit.FAILED, "aborted": exits.Exit.FAILED, "paused": exits.Exit.TIMED_OUT}
 
 
+def _find_step(view: stages.StagesView) -> tuple[int, str] | None:
+    """Identify what a log reports with one line. A rollout without stages has no steps until its trial begins."""
+    return (view.stage, view.waiting_for) if len(view.stages) > 1 or view.waiting_for == "healthy_time" else None
+
+
 class Waiter:
     """Waits for the rollout of one revision and prints its progress."""
 
@@ -76,7 +81,8 @@ class Waiter:
                 self._explain(view)
                 self.is_aborted = view.state == "aborted"
                 return _HALTED.get(view.state, exits.Exit.TIMED_OUT), ""
-            self._poller.report(stages_text.progress(view))
+            is_step = _find_step(view) not in {None, last and _find_step(last)}
+            (self._poller.report_step if is_step else self._poller.report)(stages_text.progress(view))
             last = view
         if last is not None and last.hint:
             self._explain(last)

@@ -168,9 +168,11 @@ def _revert_key(
 
 
 def _is_on_trial(console: session.Session, key: str, running: staged_changes.Change) -> bool:
-    """A coordinator of 0.13.0 would let the change pass before it takes another write."""
+    """A coordinator of 0.13.0 would let the change pass before it takes another write. The history of a deferred
+    change is not that of its stages, so a revert waits for the change.
+    """
     is_changed = any((one.key, one.section) == (key_names.absolute(key), "") for one in running.values)
-    return is_changed and kv_requests.read_usage(console).replaces_changes
+    return is_changed and not running.is_deferred and kv_requests.read_usage(console).replaces_changes
 
 
 def _leave_trial(

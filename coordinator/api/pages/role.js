@@ -85,8 +85,7 @@ export async function role(main, { about: [name = ""], who }) {
   const path = `${CFG}/roles/${encodeURIComponent(name)}`;
   const [top, parameters, bottom, alert] = [h("div", {}), h("div", {}), h("div", {}), h("div", { role: "alert" })];
   const mayOperate = (await operableRoles(who))(name);
-  const [hasChanged, hasOtherState] = [changeDetector(), changeDetector()];
-  let log = null;
+  const hasChanged = changeDetector();
 
   const restart = tried(alert, async () => {
     if (await confirmed(`The role ${name} will be stopped and started again.`, "Restart", name)) await send("POST", `${path}/restart`);
@@ -95,10 +94,6 @@ export async function role(main, { about: [name = ""], who }) {
   const switchTo = mayOperate && tried(alert, (groupName, to) => switchOver(groupName, to, alert), load);
   async function load() {
     const described = await get(path, who.central ? { with_params: true } : {});
-    if (hasOtherState([described.offline, Boolean(described.state)])) { // "offline" must not stay under "healthy"
-      show(alert);
-      if (log) log.retry();
-    }
     runs.draw(described);
     refresh(group, groupCard(described, switchTo));
     refresh(top, summary(described, mayOperate && h("button", { id: "restart", onclick: restart }, "Restart")));
@@ -106,7 +101,7 @@ export async function role(main, { about: [name = ""], who }) {
     if (hasChanged([described.running, described.pending])) show(parameters, configuration(described));
   }
   await load();
-  log = mayOperate && logCard(name, `${path}/logs`);
+  const log = mayOperate && logCard(name, `${path}/logs`);
   show(main, top, alert, runs.element, group, log ? log.element : card("Log", empty("Only operators and administrators can read logs", who.deploys?.length > 0 && "A team can read the logs of its own application.")), parameters, bottom);
   const stopPolling = keepCurrent(main, load);
   return () => { stopPolling(); if (log) log.stop(); };

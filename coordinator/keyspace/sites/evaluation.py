@@ -57,10 +57,12 @@ class Outcome:
     """The sites whose rows may change, which include all invalid sites."""
     rejections: dict[checking.Problem, list[names.SiteName]] = dataclasses.field(default_factory=dict)
     """The new problems with their sites. A key that is invalid by itself has no sites."""
+    held: Mapping[names.SiteName, resolution.Assignment] = frozendict()
+    """The sites that keep other values for the time being, whatever `groups` says."""
 
     def assignments(self) -> dict[names.SiteName, resolution.Assignment | None]:
         gone = dict.fromkeys(self.table.rows.keys() - self.audience.sites.keys())
-        return gone | {site: group.assignment for group in self.groups for site in group.sites}
+        return gone | {site: group.assignment for group in self.groups for site in group.sites} | dict(self.held)
 
     @property
     def most_table_bytes(self) -> int:

@@ -52,13 +52,14 @@ class Baseline(NamedTuple):
     restless: dict[bytes, str]
     crashing: dict[bytes, str]
     roles: dict[bytes, str]
+    surviving: dict[bytes, str]
     conditions: dict[str, Condition]
     is_settled: bool
     """Whether no program is about to confirm the previous values."""
     settling: set[str]
     """The sites whose programs are still taking the previous values, or recovering from a change that went back."""
     has_working_program: bool
-    """Whether any program that reads the changed values works with the previous ones, or is about to."""
+    """Whether any program that reads the changed values still runs, or is about to."""
     has_failing_program: bool
     ranks: Mapping[str, int]
     """The result of `metric_vetoes.rank_sites`."""
@@ -82,6 +83,7 @@ def take(
     """Return the baseline of the sites in `differences`."""
     program, process = seen.identify_program, seen.identify_process
     present = [one for one in seen.programs if one.site in differences and not observations.is_job(one)]
+    present = [one for one in present if not _has_left_after_failure(one, seen)]
     left_out = {*seen.frozen, *seen.invalid_sites}
     concerned = [one for one in present if one.site not in left_out and reads_change(one, folder, differences)]
     reporting = [one for one in concerned if one.state in observations.REPORTING]
@@ -118,6 +120,7 @@ def take(
         Condition.STARTING: {one.site for one in starting},
     }
     waiting = [one for one in unwell if one.state == readers.WAITING]
+    surviving = {key: one.site for one in unwell if _survives(one) for key in (process(one), program(one))}
     is_complete = not (seen.incomplete or seen.lacks_clients)
     return Baseline(
         [record.Witness(one.site, one.server, observations.format_name(one), key) for key, one in witnesses.items()],
@@ -125,10 +128,11 @@ def take(
         restless,
         crashing | {fault: one.site for one, fault in faults},
         {program(one): one.site for one in trusted if one.role},
+        surviving,
         {site: next((one for one in found if site in found[one]), Condition.READY) for site in differences},
         is_complete and not starting and all(one.postponed for one in waiting),
         {one.site for one in (*waiting, *recovering) if not one.postponed} - set(seen.offline_sites),
-        bool(waiting or witnesses.keys() - unconfirmed.keys()),
+        bool(waiting or surviving or witnesses.keys() - unconfirmed.keys()),
         any(one.state in _FAILING for one in concerned),
         metric_vetoes.rank_sites(concerned),
     )
@@ -136,6 +140,23 @@ def take(
 
 def _works(one: readers.Reader) -> bool:
     return one.state == readers.CURRENT and not (one.role and one.ready_s is None)
+
+
+def _has_left_after_failure(one: readers.Reader, seen: observations.Observation) -> bool:
+    """Recognise a program that has recovered from its last failure, and has then had an orderly end."""
+    if one.state != readers.FAILED or one.role or not one.failed_ago_s:
+        return False
+    process = seen.identify_process(one)
+    ends = (own for own in seen.departures if own.end and seen.identify_process(own.program) == process)
+    return any(own.program.age_s < min(one.failed_ago_s) for own in ends)
+
+
+def _survives(one: readers.Reader) -> bool:
+    """Recognise a program that has rejected the previous values, and keeps running with older ones."""
+    is_running = one.state == readers.CALLBACK_FAILED or (
+        one.state == readers.REJECTED and 0 < one.revision < one.rejected
+    )
+    return is_running and not one.expires_s and not (one.role and one.ready_s is None)
 
 
 def _is_starting(one: readers.Reader) -> bool:

@@ -28,6 +28,8 @@ class Role(NamedTuple):
     give_up_s: float = 0.0
     """For how long `restart_when` may postpone a restart."""
     replica_set: str = ""
+    restarts: bool = False
+    """Whether its program is restarted for new settings."""
 
 
 class Failure(NamedTuple):
@@ -70,6 +72,10 @@ class Observation(NamedTuple):
     """The connected servers that have returned to the earlier values, each with `Trial.rescue`. They count as offline,
     unless the coordinator has asked for that.
     """
+    serverless_sites: Collection[str] = ()
+    """Those of `offline_sites` that no server has joined."""
+    settled_sites: Collection[str] = ()
+    """The sites whose programs have had time to start."""
 
     def role_of(self, one: readers.Reader) -> Role:
         return self.roles.get((one.server, one.role)) or Role(one.role)

@@ -14,6 +14,7 @@ from coordinator.keyspace.sites import sections
 from coordinator.keyspace.stages import proofs, withdrawals
 from coordinator.store import commands, port
 from tiercast.api import staged_changes
+from tiercast.common import wording
 from tiercast_core.propagation.keys import messages
 
 EARLIER: Final = 10  # outcomes of previous changes
@@ -62,6 +63,23 @@ class Requested(msgspec.Struct, frozen=True, array_like=True):
     stage_s: float | None = None
 
 
+class Deferral(msgspec.Struct, frozen=True, array_like=True):
+    """What `deferrals` knows about a change whose readers were all offline."""
+
+    sites: tuple[str, ...] = ()
+    """The held sites, and the pilot."""
+    expected: tuple[str, ...] = ()
+    """Those whose programs have ended on a running server. They stay held even if they have no program."""
+    jobs: tuple[str, ...] = ()
+    """Those of them whose programs have finished by themselves."""
+    has_witnesses: bool = False
+    was_failing: bool = False
+    """Whether a pilot without witnesses has failed with the earlier values."""
+    lost_pilots: int = 0
+    requests: tuple[str, ...] = ()
+    """The IDs that the latest requests would have given a change of their own."""
+
+
 class Record(msgspec.Struct, frozen=True):
     change: staged_changes.Change
     generation: int
@@ -105,6 +123,9 @@ class Record(msgspec.Struct, frozen=True):
     """The accounts whose values this change has kept from those changes, by the name of the key."""
     retesting: tuple[str, ...] = ()
     """During the watch, the sites that give their programs the earlier values."""
+    deferral: Deferral = Deferral()
+    surviving: tuple[bytes, ...] = ()
+    """Those of `unconfirmed` that have rejected the previous values but run with older ones, and their programs."""
 
     @property
     def trial_sites(self) -> dict[str, messages.Trial]:
@@ -182,10 +203,25 @@ class Stored:
         return self.change.state == staged_changes.RUNNING
 
     @property
+    def is_held(self) -> bool:
+        """Whether the folder has a running change, and some sites keep the earlier values."""
+        return self.is_running and self.change.is_deferred and not self.change.is_written
+
+    @property
+    def is_untried(self) -> bool:
+        """Whether such a change waits for a program to try it, which has no deadline."""
+        return self.is_held and self.change.stage == 1 and not self.record.deferral.has_witnesses
+
+    @property
     def is_watched(self) -> bool:
         return self.change.state == staged_changes.PASSED and bool(self.change.watched_until)
 
     def describe(self) -> staged_changes.Change:
+        """An untried change has a state of its own, because no client should wait for it."""
+        if self.is_untried:
+            first, last = self.change.stages
+            waits_for = f"{'a run' if first.sites else 'a program'} at {wording.listing(first.sites or last.sites)}"
+            return self.record.with_change(state=staged_changes.UNTRIED, waits_for=waits_for).change
         return (
             self.record.with_change(waits_for=self.waits_for, trying=self.trying).change
             if self.is_running

@@ -42,10 +42,15 @@ def extend(
         None if undo.schema is None else running.schema,
         None if undo.sections is None else sections,
     )
+    return overlay(own, write)
+
+
+def overlay(first: record.FolderPatch, second: record.FolderPatch) -> record.FolderPatch:
+    """Return two patches as one, in which the second wins."""
     return record.FolderPatch(
-        own.values | write.values,
-        own.schema if write.schema is None else write.schema,
-        own.sections if write.sections is None else write.sections,
+        first.values | second.values,
+        first.schema if second.schema is None else second.schema,
+        first.sections if second.sections is None else second.sections,
     )
 
 

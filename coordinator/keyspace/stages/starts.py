@@ -58,10 +58,10 @@ class StageStart:
             return verdicts.Verdict(verdicts.Kind.ABSENT, text, sites=tuple(sorted(offline)))
         if is_blocked or (waited_s < SETTLE_S and (unready or not baseline.is_settled)):
             return verdicts.Verdict(verdicts.Kind.WAIT, text)
-        return _add_baseline(self._record, baseline, unready, wall)
+        return add_baseline(self._record, baseline, unready, wall)
 
 
-def _add_baseline(own: record.Record, baseline: baselines.Baseline, unready: set[str], wall: float) -> record.Record:
+def add_baseline(own: record.Record, baseline: baselines.Baseline, unready: set[str], wall: float) -> record.Record:
     """Add the witnesses of the current stage, and move its sites that cannot prove anything to the last stage."""
 
     def digests(sites: dict[bytes, str]) -> list[bytes]:
@@ -79,5 +79,6 @@ def _add_baseline(own: record.Record, baseline: baselines.Baseline, unready: set
         unconfirmed=(*own.unconfirmed, *digests(baseline.unconfirmed)),
         restless=(*own.restless, *digests(baseline.restless)),
         crashing=(*own.crashing, *digests(baseline.crashing)),
+        surviving=(*own.surviving, *digests(baseline.surviving)),
         roles=(*own.roles, *digests(baseline.roles)),
     )

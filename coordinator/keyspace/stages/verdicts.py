@@ -105,6 +105,8 @@ class StageEvaluator:
         change = self._change = stored.change
         self._witnesses, self._roles = stored.witnesses, frozenset(stored.roles)
         self._unconfirmed, self._restless = frozenset(stored.unconfirmed), frozenset(stored.restless)
+        self._broken = self._unconfirmed.difference(stored.surviving)
+        """The processes that did not run before the change, so that no failure of theirs is evidence."""
         self._crashing = set(stored.crashing)
         """A program leaves this set when it fails in a new way."""
         self._known = self._unconfirmed | {one.digest for one in stored.witnesses}
@@ -122,6 +124,8 @@ class StageEvaluator:
         self._proven: set[tuple[str | None, object]] = set()
         """The code that has shown a whole run, with its site, or with None for that of an earlier stage."""
         self._has_followers = False
+        self._runs_s: dict[object, float] = {}
+        """For each process of this stage that has shown a whole run, the length of that run."""
         self._deadline = now + self._stage_s + GRACE_S
         self._extensions_s: dict[Status, float] = {}
         self._accepted_at: dict[object, float] = {}
@@ -246,8 +250,14 @@ class StageEvaluator:
     # --- going back ---------------------------------------------------------------------------------------------------
 
     def _find_veto(self, programs: _Programs, now: float) -> Verdict | None:
-        trusted = {key: own for key, own in programs.items() if key not in self._unconfirmed}
-        voters = [one for key, own in trusted.items() for one in own if key in self._known or one.role]
+        trusted = {key: own for key, own in programs.items() if key not in self._broken}
+        rejecting_before = self._unconfirmed if self._is_last else ()  # the change may be a part of their fix
+        voters = [
+            one
+            for key, own in trusted.items()
+            for one in own
+            if (key in self._known or one.role) and key not in rejecting_before
+        ]
         keys = trusted.keys() & (self._known | self._roles) - self._crashing
         steady = [one for key in sorted(keys) for one in trusted[key]]
         if veto := _find_rejection(voters) or self._find_second_failure(steady, now):
@@ -271,7 +281,7 @@ class StageEvaluator:
     ) -> list[record.Witness]:
         """Return the programs that nobody restarts. A supervisor that has restarted a program may only be pausing."""
         supervised = {key for key, own in programs.items() if any(one.failed_ago_s for one in own)}
-        exempt = self._roles, self._restless, self._unconfirmed, supervised
+        exempt = self._roles, self._restless, self._broken, supervised
         is_nobody_left = self._is_last and set(awaited.values()) == {Status.FINISHED}
         self._missing_since = {
             one: self._missing_since.get(one, now)
@@ -400,6 +410,9 @@ class StageEvaluator:
         if up_s < seen.requested_at - self._delivered_at[one.site] and up_s - unseen_s < after_restart_s:
             return Status.RESTARTED, now + after_restart_s - up_s
         if not is_own or (left_s := (after_restart_s if one.restarts else self._stage_s) - accepted_s) <= 0:
+            if is_own:
+                has_restarted = one.restarts or up_s < seen.requested_at - self._delivered_at[one.site]
+                self._runs_s[key] = after_restart_s if has_restarted else self._stage_s
             may_wait = is_own and not self._is_last and now < self._deadline
             return Status.GROWING if may_wait and one.metrics and one.metrics.is_growing else Status.PASSED, -math.inf
         status = Status.ACCEPTED if accepted_s < self._stage_s else Status.RESTARTED
@@ -451,7 +464,7 @@ class StageEvaluator:
             if witness.site not in self._own_sites:  # the witness has passed its own stage
                 return not (is_absent or is_restless)
             return not (is_restless and witness.site in proven)
-        has_veto = witness.digest not in self._unconfirmed and witness.digest not in self._crashing
+        has_veto = witness.digest not in self._broken and witness.digest not in self._crashing
         if status in _AWAY | _DEPARTED:  # without an early stage, this one is the trial
             return has_veto and not proven and len(self._change.stages) == 1
         if is_absent or is_restless or status is Status.REJECTING:
@@ -504,9 +517,10 @@ class StageEvaluator:
             return text if count else f"{nobody} confirmed the change"
         sites, is_single = {one.site for one in passed if one.site}, len(passed) == 1
         place = f" at {wording.count(len(sites), 'site')}" if sites else ""
-        health = f"{'was' if is_single else 'were'} healthy for {durations.format_option(self._stage_s)}"
+        time = durations.format_option(min(self._runs_s.values(), default=self._stage_s))
+        health = f"{'was' if is_single else 'were'} healthy for {time}"
         if self._has_followers:
-            first = f"the first replica was healthy for {durations.format_option(self._stage_s)}"
+            first = f"the first replica was healthy for {time}"
             health = f"{'is' if is_single else 'are'} ready" if self._is_brief else first
         return (
             f"{wording.count(len(passed), 'program')}{place} {'has' if is_single else 'have'} accepted, and {health}"
@@ -531,6 +545,7 @@ class StageEvaluator:
             sites = set(self._change.reached_sites)
             quiet = sites - {one.site for one in statuses} - {*seen.frozen, *seen.invalid_sites}
             quiet -= {one.site for one in seen.programs if one.state == readers.CURRENT}
+            quiet &= {one.site for one in seen.programs}  # the others have no reader, or are named as offline
             unproven = Status.UNREADY, Status.UNANSWERED, Status.QUEUED, Status.RESTARTED, Status.ACCEPTED
             gone = {one.server for one in statuses if statuses[one] in _AWAY}
             gaps |= {

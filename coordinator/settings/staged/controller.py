@@ -13,10 +13,10 @@ from typing import Final
 import anyio
 
 from coordinator.keys import site_changes
-from coordinator.keyspace.stages import absences, observations, progress, record, starts, verdicts
+from coordinator.keyspace.stages import absences, deferrals, observations, progress, record, starts, verdicts
 from coordinator.request import context
 from coordinator.settings import server_readers
-from coordinator.settings.staged import steps, surveys, watching
+from coordinator.settings.staged import deferred, steps, surveys, watching
 from tiercast import errors
 from tiercast.api import staged_changes
 from tiercast.common import backoff
@@ -30,6 +30,7 @@ LEAST_PAUSE_S: Final = 0.05
 NOTICED_SITES: Final = 10  # in one round of requests after failures; one rejection is enough
 WRITES_S: Final = 0.1  # between two checks for other writes, which need no I/O while there are none
 PROBLEM_S: Final = 1.0  # the same, for a change that has ended
+SEARCH_POLLS: Final = 4  # an untried change can wait for days, so it asks this much less often
 
 _LOG = logs.Log("mic")
 
@@ -39,7 +40,9 @@ class _Run:
 
     def __init__(self, stored: record.Stored, now: float, wall: float) -> None:
         self.stored = stored
-        self.evaluator = verdicts.StageEvaluator(stored.record, now, wall) if stored.change.is_delivered else None
+        is_on_trial = stored.change.is_delivered and not stored.is_untried
+        self.evaluator = verdicts.StageEvaluator(stored.record, now, wall) if is_on_trial else None
+        self.search: deferrals.Search | None = None
         self.start: starts.StageStart | None = None
         self.invalid_sites: Collection[str] = ()
         """The sites that would keep their old values."""
@@ -112,9 +115,13 @@ async def _check_writes(ctx: context.RequestContext, folder: bytes) -> None:
             return
         if held.stored.is_running:
             if ending := held.find_ending():
-                await held.go_back(ending)
+                await _end_or_hold_again(ctx, held, ending)
         elif _is_open(held.stored) and steps.find_disturbance(ctx, held.stored, held.content.base):
             await (held.end_watch() if held.stored.is_watched else held.close_problem())
+
+
+async def _end_or_hold_again(ctx: context.RequestContext, held: steps.HeldFolder, ending: steps.Ending) -> None:
+    await (deferred.hold_again(ctx, held) if held.running.is_held else held.go_back(ending))
 
 
 # --- programs ---------------------------------------------------------------------------------------------------------
@@ -166,7 +173,10 @@ async def _follow_stage(ctx: context.RequestContext, run: _Run) -> None:
         requested_at = ctx.clock.monotonic()
         with _logging_errors(run):
             try:
-                await (_watch(ctx, run, run.evaluator, hold_s) if run.evaluator else _prepare(ctx, run))
+                if run.evaluator:
+                    await _watch(ctx, run, run.evaluator, hold_s)
+                else:
+                    await (_search if run.stored.is_untried else _prepare)(ctx, run)
             except steps.REFUSALS as error:
                 verdict = verdicts.Verdict(verdicts.Kind.FAIL, "the change cannot continue", error.message)
                 await _conclude(ctx, run, verdict)
@@ -176,14 +186,16 @@ async def _follow_stage(ctx: context.RequestContext, run: _Run) -> None:
 
 
 def _count_connected(ctx: context.RequestContext, run: _Run) -> int:
-    """Count the connected servers at the sites that have the change."""
-    sites, known = set(run.stored.change.reached_sites), ctx.convergence
+    """Count the connected servers at the sites that have the change, or are held."""
+    sites, known = {*run.stored.change.reached_sites, *run.stored.record.deferral.sites}, ctx.convergence
     connected = (known.targets.get(server) for server, facts in known.facts.items() if facts.links)
     return sum(one is not None and one.site in sites for one in connected)
 
 
 def _find_pause_s(ctx: context.RequestContext, run: _Run, requested_at: float, pause_s: float) -> float:
     interval_s = max(pause_s, _count_connected(ctx, run) / SERVERS_PER_S)
+    if run.stored.is_untried:
+        return SEARCH_POLLS * interval_s
     due_s = (due_at := run.evaluator.due_at if run.evaluator else requested_at) - ctx.clock.monotonic()
     # A round shortly before the stage can pass would delay the round that lets it pass.
     return max(due_s, LEAST_PAUSE_S) if due_at > requested_at and due_s < 1.5 * interval_s else interval_s
@@ -248,7 +260,7 @@ async def _conclude(ctx: context.RequestContext, run: _Run, verdict: verdicts.Ve
         if held.stored is None or held.stored.revision != run.stored.revision:
             return
         if ending := held.find_ending():  # the programs may have judged another write
-            await held.go_back(ending)
+            await _end_or_hold_again(ctx, held, ending)
         elif verdict.kind is verdicts.Kind.PASS:
             await held.complete_stage(verdict.text, verdict.notes)
         elif verdict.kind is verdicts.Kind.ABSENT:
@@ -264,8 +276,13 @@ async def _handle_absence(
     ctx: context.RequestContext, run: _Run, held: steps.HeldFolder, absence: verdicts.Verdict
 ) -> None:
     own = held.running.record
-    outcome = (await steps.evaluate(ctx, own.change.prefix.encode(), own.new)).outcome
-    differences = await surveys.find_differences(outcome)
+    if held.running.is_held and absence.silent:
+        await held.go_back(steps.Ending(staged_changes.WENT_BACK, absence.reason))
+        return
+    if held.running.is_held:
+        await deferred.restart(ctx, held, deferrals.Restart(f"its trial has lost {absence.text}", is_lost=True))
+        return
+    differences = await deferred.find_differences(ctx, own)
     offline = surveys.find_offline_sites(ctx, own.change.prefix, differences.keys() - {record.CLIENTS})
     decision = absences.decide(own.change, absence, differences, offline)
     if isinstance(decision, staged_changes.Change):
@@ -276,6 +293,17 @@ async def _handle_absence(
         await held.go_back(steps.Ending(staged_changes.WENT_BACK, decision.text))
 
 
+async def _search(ctx: context.RequestContext, run: _Run) -> None:
+    """Find the pilot of an untried change."""
+    own, clock = run.stored.record, ctx.clock
+    run.search = run.search or deferrals.Search(own, await deferred.find_differences(ctx, own))
+    seen = await _observe(ctx, run, list(own.deferral.sites), includes_clients=False)
+    if seen and (step := run.search.observe(seen, clock.monotonic(), clock.wall())):
+        async with steps.hold(ctx, own.change.prefix.encode()) as held:
+            if held.stored is not None and held.stored.revision == run.stored.revision and not held.find_ending():
+                await deferred.take_step(ctx, held, step)
+
+
 async def _prepare(ctx: context.RequestContext, run: _Run) -> None:
     """Find the witnesses of the next stage, and then begin it."""
     own, change, clock = run.stored.record, run.stored.change, ctx.clock
@@ -283,9 +311,9 @@ async def _prepare(ctx: context.RequestContext, run: _Run) -> None:
         async with steps.hold(ctx, change.prefix.encode()) as held:
             if held.stored is None or held.stored.revision != run.stored.revision or held.find_ending():
                 return None
-            outcome = (await steps.evaluate(ctx, change.prefix.encode(), own.new)).outcome
-        run.start = starts.StageStart(own, await surveys.find_differences(outcome), clock.monotonic(), clock.wall())
-        run.invalid_sites = outcome.table.invalid_sites
+            run.invalid_sites = steps.keyspace(ctx).owned.table_of(change.prefix.encode()).invalid_sites
+            differences = await deferred.find_differences(ctx, own)
+        run.start = starts.StageStart(own, differences, clock.monotonic(), clock.wall())
     sites = [*change.reached_sites, *change.stages[change.stage - 1].sites]
     if (seen := await _observe(ctx, run, sites, includes_clients=change.is_in_last_stage)) is None:
         return None
@@ -298,7 +326,8 @@ async def _deliver(ctx: context.RequestContext, run: _Run, new: record.Record) -
     async with steps.hold(ctx, folder) as held:
         if held.stored is None or held.stored.revision != run.stored.revision or held.find_ending():
             return
-        candidate = await steps.evaluate(ctx, folder, new.new)
+        is_new = not new.change.is_deferred
+        candidate = await steps.evaluate(ctx, folder, new.new if is_new else record.FolderPatch(), is_checked=is_new)
         outcome = candidate.outcome
         if not new.change.is_in_last_stage:
             sites = new.change.stages[new.change.stage - 1].sites

@@ -53,7 +53,8 @@ async def replace(own: submitted.Submitted, running: record.Stored) -> staged_ch
             return None
         planner = planning.Planner(ctx, folder, own.selected, options)
         planner.check_selectors()
-        change = await planner.plan_replacement(draft.outcome, running.record)
+        if (change := await planner.plan_replacement(draft.outcome, running.record)) is None:
+            return None
         await steps.check_size(draft.new, draft.old, draft.outcome)
     if own.is_dry_run:
         return _describe(own, running, draft, change)
@@ -70,7 +71,7 @@ async def _draft(own: submitted.Submitted, running: record.Stored, content: eval
     ctx, folder, tried, text = own.ctx, content.base.folder, running.record.new, content.sections.text
     if steps.find_ending(ctx, running, content.base):
         return None
-    if running.change.is_written:
+    if running.change.is_in_folder:
         written, undo = await own.parse(content.base), steps.invert(ctx, running, content)[0]
         merged = replacements.extend(tried, undo, written, text)
     else:

@@ -7,7 +7,7 @@ import msgspec
 
 from coordinator.keys import operations
 from coordinator.keyspace.stages import record
-from coordinator.settings.staged import steps, submitted
+from coordinator.settings.staged import deferred, steps, submitted
 from tiercast.api import kv, staged_changes
 from tiercast.common import key_names
 
@@ -34,14 +34,31 @@ async def write(own: submitted.Submitted, found: staged_changes.Found) -> staged
         done = msgspec.structs.replace(done, is_followed=False)
     if found.outcome != staged_changes.UNREAD or request.folder:
         ended += await _end_afterwards(own, done)
+    ended += await _update_held(own)
     change = staged_changes.Change(prefix="", state=staged_changes.PASSED, revision=done.revision)
     return msgspec.structs.replace(found, done=done, change=change, warnings=(*found.warnings, *ended))
 
 
 def _list_superseded(own: submitted.Submitted) -> list[record.Stored]:
-    """An urgent write ends every change of its folders, and any other one only a change of the same keys."""
-    running = (one for one in own.access.space.owned.staged_changes_of(own.selected) if one.is_running)
+    """An urgent write ends every change of its folders, and any other one only a change of the same keys. A deferred
+    change continues, because its own command has already succeeded.
+    """
+    changes = own.access.space.owned.staged_changes_of(own.selected)
+    running = (one for one in changes if one.is_running and not one.change.is_deferred)
     return [one for one in running if own.request.urgent or one.writes_any(own.selected)]
+
+
+async def _update_held(own: submitted.Submitted) -> list[str]:
+    """Give the held sites the write. An urgent change without any keys gives them their whole folder."""
+    notes, is_release = [], own.request.urgent and not (own.selected or own.request.save_stages)
+    selected = [(own.guarded, True)] if is_release else own.selected
+    for stored in (one for one in own.access.space.owned.staged_changes_of(selected) if one.is_held):
+        async with steps.hold(own.ctx, folder := stored.change.prefix.encode()) as held:
+            if held.running.is_held and is_release and folder.startswith(own.guarded):
+                notes.append(await deferred.release(own.ctx, held, f"{own.caller.name} has made an urgent change"))
+            elif held.running.is_held and held.find_ending():
+                await deferred.hold_again(own.ctx, held)
+    return notes
 
 
 async def _end_in_advance(own: submitted.Submitted) -> list[str]:

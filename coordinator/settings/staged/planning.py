@@ -11,7 +11,16 @@ import msgspec
 from coordinator.keys import followers, site_changes
 from coordinator.keyspace import owned_folders
 from coordinator.keyspace.sites import evaluation
-from coordinator.keyspace.stages import baselines, missed_keys, observations, proofs, record, retypes, selection
+from coordinator.keyspace.stages import (
+    baselines,
+    deferrals,
+    missed_keys,
+    observations,
+    proofs,
+    record,
+    retypes,
+    selection,
+)
 from coordinator.request import context
 from coordinator.settings.staged import folders, steps, surveys
 from coordinator.state import keys
@@ -98,6 +107,10 @@ class Planner:
         self._warnings: list[str] = []
         self.has_reporting_program = False
         """Whether `decide_without_values` has found one that reads the keys. Other roles may only have the right."""
+        self.held: Collection[str] = ()
+        """The sites that an untried change of the folder holds. Their programs do not run with the folder's values."""
+        self.absent = record.Deferral()
+        """If `decide` has found no program to try the change, the sites that should keep the earlier values."""
 
     def check_selectors(self) -> None:
         if not (self._options.has_own_stages and self._selectors):
@@ -136,9 +149,31 @@ class Planner:
         self.has_reporting_program = any(one.state in observations.REPORTING for one in reading)
         if reading or (seen.offline_sites and self._options.requires_pilot):
             return None
+        if seen.departures or self._may_have_absent_readers(seen):
+            return None
         if seen.collecting_s:
             return _Found(outcome=staged_changes.COLLECTING, expected_s=seen.collecting_s)
         return _describe_untried(dict.fromkeys(seen.offline_sites, _Condition.OFFLINE))
+
+    def _may_have_absent_readers(self, seen: observations.Observation) -> bool:
+        """An offline site cannot be asked, so it counts as a reader of every folder of settings."""
+        if not (offline := set(seen.offline_sites).difference(seen.serverless_sites)):
+            return False
+        owned = steps.keyspace(self._ctx).owned
+        is_applied = any(owned_folders.touches(self._selected, one) for one in (*owned.recorded, *owned.staged))
+        return is_applied or surveys.has_settings_role(self._ctx, self._folder.decode(), offline)
+
+    def plan_options(self) -> staged_changes.Change:
+        """Return a change with the options of the request, but without stages."""
+        options = self._options
+        return staged_changes.Change(
+            prefix=self._folder.decode(),
+            stage_s=options.stage_s,
+            probation_s=options.probation_s,
+            tries_once=options.requested == record.Requested(),
+            watch_s=staged_changes.WATCH_S * (options.auto_revert and not self._ctx.deps.is_quick),
+            auto_revert=options.auto_revert,
+        )
 
     async def decide(self, outcome: evaluation.Outcome) -> staged_changes.Found:
         """Return the decision, with a `change` if that is to be staged."""
@@ -166,6 +201,9 @@ class Planner:
         failed_changes = baselines.find_failed_changes(outcomes, ctx.clock.wall())
         thawed = seen._replace(frozen=()) if seen.is_system_frozen else seen
         baseline = baselines.take(thawed, folder, differences, failed_changes)
+        if self.held and baseline.has_working_program:
+            seen = seen._replace(programs=[one for one in seen.programs if one.site not in self.held])
+            baseline = baselines.take(thawed._replace(programs=seen.programs), folder, differences, failed_changes)
         conditions = {site: baseline.conditions[site] for site in sites}
         if seen.collecting_s and (self._options.requires_pilot or _Condition.READY not in conditions.values()):
             return _Found(outcome=staged_changes.COLLECTING, expected_s=seen.collecting_s)
@@ -178,6 +216,8 @@ class Planner:
                 _reject_frozen_sites({one.site for one in witnesses})
             absent = {site: one for site, one in conditions.items() if one in baselines.ABSENT}
             self._find_absent_pilots([staged_changes.Stage(selector="", sites=tuple(absent))], conditions)
+            may_return = seen if self._may_have_absent_readers(seen) else seen._replace(offline_sites=())
+            self.absent = deferrals.find_absent(may_return, folder, differences)
             return _describe_untried(absent)
         _reject_freeze(seen)
         present, is_complete = _list_present(folder, seen, differences), not (seen.incomplete or seen.lacks_clients)
@@ -187,8 +227,7 @@ class Planner:
         if may_skip and await self._is_proven(outcome, seen, present):
             return _Found(outcome=staged_changes.PROVEN)
         change = await self._plan_stages({site: differences[site] for site in sites}, baseline, conditions)
-        expected_s = _estimate_s(change, seen, baseline.witnesses)
-        return _Found(outcome=staged_changes.STAGED, change=msgspec.structs.replace(change, expected_s=expected_s))
+        return _Found(outcome=staged_changes.STAGED, change=_add_forecast(change, seen, baseline.witnesses))
 
     async def _is_proven(
         self, outcome: evaluation.Outcome, seen: observations.Observation, present: Collection[readers.Reader]
@@ -201,9 +240,12 @@ class Planner:
         own = (one for one in last.record.proofs if one.state == state)
         return any(proofs.covers(one, seen, present, ctx.state.version, ctx.clock.wall()) for one in own)
 
-    async def plan_replacement(self, outcome: evaluation.Outcome, replaced: record.Record) -> staged_changes.Change:
+    async def plan_replacement(
+        self, outcome: evaluation.Outcome, replaced: record.Record
+    ) -> staged_changes.Change | None:
         """Plan the successor of a running change, without waiting for any program. The programs at that change's sites
-        do not run with the earlier values, so those sites count as they did when they got it.
+        do not run with the earlier values, so those sites count as they did when they got it. Return None if all
+        readers have gone offline, so that the successor would reach them untried.
         """
         ctx, folder, last = self._ctx, self._folder.decode(), replaced.change
         differences = {site: own for site, own in (await surveys.find_differences(outcome)).items() if own}
@@ -216,6 +258,9 @@ class Planner:
         witnessed.update(site for one in last.stages[:-1] for site in one.sites)
         pilots = [site for one in last.stages[: last.stage] for site in one.sites if site in sites]
         pilots = [one for one in pilots if one in witnessed and baseline.conditions[one] not in baselines.ABSENT]
+        is_deserted = not (pilots or baseline.has_working_program or baseline.has_failing_program or last.is_written)
+        if is_deserted and deferrals.find_absent(seen, folder, differences).sites:
+            return None
         baseline.conditions.update(dict.fromkeys(pilots, _Condition.READY))
         if keeps_pilot := bool(pilots) and self._selectors[:1] == ["1"]:
             self._selectors[0] = f"site:{pilots[0]}"
@@ -224,8 +269,7 @@ class Planner:
         if keeps_pilot:
             first = msgspec.structs.replace(change.stages[0], selector="1", is_required=False)
             change = msgspec.structs.replace(change, stages=(first, *change.stages[1:]))
-        expected_s = _estimate_s(change, seen, (*baseline.witnesses, *replaced.witnesses))
-        return msgspec.structs.replace(change, expected_s=expected_s)
+        return _add_forecast(change, seen, (*baseline.witnesses, *replaced.witnesses))
 
     async def _plan_stages(
         self,
@@ -263,16 +307,8 @@ class Planner:
             left[selection.UNTRIED] = untried
         if options.requires_pilot:
             stages = tuple(msgspec.structs.replace(one, is_required=_has_named_pilot(one)) for one in stages)
-        return staged_changes.Change(
-            prefix=self._folder.decode(),
-            stages=stages,
-            stage_s=options.stage_s,
-            probation_s=options.probation_s,
-            tries_once=tries_once,
-            watch_s=staged_changes.WATCH_S * (options.auto_revert and not self._ctx.deps.is_quick),
-            auto_revert=options.auto_revert,
-            left_for_last=left,
-            warnings=tuple(self._warnings),
+        return msgspec.structs.replace(
+            self.plan_options(), stages=stages, left_for_last=left, warnings=tuple(self._warnings)
         )
 
     def _find_usable_selectors(self) -> list[str]:
@@ -334,25 +370,36 @@ def _describe_untried(absent: Mapping[str, baselines.Condition]) -> staged_chang
     return _Found(outcome=staged_changes.UNTRIED, warnings=(f"no program has tried the change ({_describe(absent)})",))
 
 
-def _estimate_s(
+def _add_forecast(
     change: staged_changes.Change, seen: observations.Observation, witnesses: Collection[record.Witness]
-) -> float:
-    """Return the least time that the stages take. Unless each thing is tried once, the replicas that follow the first
-    one take as long again.
+) -> staged_changes.Change:
+    """Add the least time that the stages take, and the sites without programs. Unless each thing is tried once, the
+    replicas that follow the first one take as long again.
     """
     digests, times_s = {one.digest for one in witnesses}, collections.defaultdict[str, dict[object, float]](dict)
-    processes = collections.Counter[bytes]()
-    for one in (one for one in seen.programs if seen.identify_program(one) in digests):
+    processes, runs_s = collections.Counter[bytes](), collections.defaultdict[str, float](float)
+    for one in (one for one in seen.programs if digests & {seen.identify_program(one), seen.identify_process(one)}):
         processes[program := seen.identify_program(one)] += 1
-        run_s = max(change.stage_s, change.probation_s) if one.restarts or one.role else change.stage_s
+        restarts = one.restarts or seen.role_of(one).restarts or (one.role and not one.pid)
+        run_s = max(change.stage_s, change.probation_s) if restarts else change.stage_s
+        runs_s[one.site] = max(runs_s[one.site], run_s)
         times_s[one.site][seen.identify_code(one)] = run_s * (1 if change.tries_once else min(processes[program], 2))
-    total_s, tried = 0.0, set[object]()
+    total_s, tried, stages = 0.0, set[object](), []
+    may_read = {*(one.site for one in seen.programs), *(one.site for one in witnesses), *seen.offline_sites}
     for stage in change.stages:
         sites = *stage.sites, *[record.CLIENTS] * (stage is change.stages[-1])
         own = [pair for site in sites for pair in times_s[site].items()]
         total_s += max((run_s for code, run_s in own if not (stage.is_brief and code in tried)), default=0.0)
         tried.update(code for code, _ in own)
-    return total_s
+        # A client of the coordinator may run at any site.
+        empty = (
+            ()
+            if seen.incomplete or record.CLIENTS in may_read
+            else tuple(site for site in stage.sites if site not in may_read)
+        )
+        longest_s = max((runs_s[site] for site in sites), default=0.0)
+        stages.append(msgspec.structs.replace(stage, run_s=longest_s, without_programs=empty))
+    return msgspec.structs.replace(change, stages=tuple(stages), expected_s=total_s)
 
 
 def _group(conditions: Mapping[str, baselines.Condition]) -> dict[str, tuple[str, ...]]:

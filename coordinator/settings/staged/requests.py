@@ -87,7 +87,7 @@ async def abort(
         elif not request.keeps_folder:
             cause = f"aborted by {caller.name}"
             await held.go_back(steps.Ending(staged_changes.ABORTED, cause, account=caller.name))
-        elif not stored.change.is_written:
+        elif not stored.change.is_in_folder:
             cause = f"{caller.name} has asked for values that the folder already has"
             await held.go_back(steps.Ending(staged_changes.SUPERSEDED, cause))
         return staged_changes.Found(change=steps.describe(access.space.owned.staged[folder], access.rights))
@@ -104,5 +104,8 @@ def list_running(ctx: context.RequestContext) -> tuple[base.StagedSettings, ...]
     stored = () if ctx.kv is None else (one for _, one in sorted(ctx.kv.owned.staged.items()) if one.is_running)
     changes = (one.describe() for one in stored)
     return tuple(
-        base.StagedSettings(one.prefix, one.author, one.stage, len(one.stages), one.waits_for) for one in changes
+        base.StagedSettings(
+            one.prefix, one.author, one.stage, len(one.stages), one.waits_for, one.state == staged_changes.UNTRIED
+        )
+        for one in changes
     )

@@ -4,7 +4,7 @@ Invariants:
 
 - A step is taken while the folder is held, and only if the record is still the one for which it was decided.
 - The rows with the state `STAGED` are exactly those of the sites that a running change has reached in early stages,
-  unless another write has changed them, which ends the change.
+  or that a deferred one holds, unless another write has changed them. The change then ends, or holds its sites again.
 """
 
 import contextlib
@@ -177,14 +177,15 @@ def find_disturbance(ctx: context.RequestContext, stored: record.Stored, base: s
     for name, entry in base.entries.items():
         if entry.mod_revision > stored.revision and (name in staged or (is_strict and not entry.lease)):
             return f"another write has changed {wording.escape_line_breaks(upward_keys.format_key(entry.key))}"
-    has_lost_key = any(value is not None and name not in base.entries for name, value in own.old.values.items())
+    expected = own.new if own.change.is_deferred else own.old
+    has_lost_key = any(value is not None and name not in base.entries for name, value in expected.values.items())
     if count_keys(base) != own.key_count if is_strict else has_lost_key:
         return "another write has deleted a key"
     return ""
 
 
 def find_ending(ctx: context.RequestContext, stored: record.Stored, base: sections.Base) -> Ending | None:
-    """Return why a running change cannot continue, whatever its programs say."""
+    """Return why a running change cannot continue, whatever its programs say. A held one can then begin again."""
     if stored.record.generation != ctx.state.version.generation:
         return Ending(staged_changes.WENT_BACK, "the store has been restored")
     if stored.change.is_written:
@@ -200,12 +201,12 @@ def _has_pilots_in_place(ctx: context.RequestContext, stored: record.Stored) -> 
     """Return whether the sites of the early stages still have the rows that the change has given them."""
     folder, owned = stored.change.prefix.encode(), keyspace(ctx).owned
     table, audience = owned.table_of(folder), site_changes.audience(ctx, folder)
-    own = owned.sections_of(folder) if stored.new_sections is None else stored.new_sections
+    own = owned.sections_of(folder) if stored.new_sections is None or stored.is_held else stored.new_sections
     return all(
         audience.is_published
         and site in audience.sites
         and (table.row(site).state, table.row(site).selectors) == (_STAGED, own.matching(site, audience.sites[site]))
-        for site in map(names.SiteName, stored.change.reached_sites)
+        for site in map(names.SiteName, stored.record.deferral.sites or stored.change.reached_sites)
     )
 
 
@@ -265,6 +266,10 @@ class HeldFolder:
             writes = await anyio.to_thread.run_sync(self._give, sites, candidate.outcome)
             await self._commit(new, writes, self.content)
 
+    async def defer(self, new: record.Record, candidate: Candidate, account: str = "") -> None:
+        """Record a deferred change together with the rows of its sites, and with the write of an `account`."""
+        await self._write(new, candidate, account)
+
     async def complete_stage(self, result: str, notes: tuple[str, ...]) -> None:
         own = self.running.record
         change, stages = own.change, list(own.change.stages)
@@ -318,7 +323,7 @@ class HeldFolder:
             self._ctx.clock.wall(), state=ending.state, cause=ending.cause, reason=ending.reason,
             has_timed_out=ending.has_timed_out, has_problem=has_problem, notes=self._name_offline_servers(),
         )  # fmt: skip
-        if own.change.is_written:
+        if own.change.is_in_folder:
             ended = await self._write_inverse(ended, ending.account)
         else:
             ended = await self._write_return(ended, await anyio.to_thread.run_sync(self._release_pilots))
@@ -410,11 +415,12 @@ class HeldFolder:
             new, key_count=count_keys(after.base), has_sections=bool(after.sections), has_schema=has_schema
         )
         authors = {self._folder + name: one for name, one in new.authors.items() if new.change.is_written}
+        is_step = new.change.is_deferred and (new.change.is_delivered or not account)  # its keys are stored already
         branches = transactions.Branches(
             (commands.compare_mod(key, 0 if self.stored is None else self.stored.revision),),
             (commands.put(key, msgspec.msgpack.encode(new)), *writes),
             author=history_recorder.Author(account, others=authors),
-            ignores_quota=new.change.state != staged_changes.RUNNING or self._successor is not None,
+            ignores_quota=new.change.state != staged_changes.RUNNING or self._successor is not None or is_step,
         )
         if not (await self._commit_held(branches, "")).succeeded:
             shown = upward_keys.format_key(self._folder)

@@ -8,7 +8,7 @@ from coordinator.keyspace.sites import evaluation
 from coordinator.keyspace.stages import observations, record, selection
 from coordinator.request import context
 from coordinator.settings import client_turns, server_readers, site_readers
-from coordinator.state import holds
+from coordinator.state import holds, membership
 from tiercast.api import readers
 from tiercast.common import key_names
 from tiercast_core import names
@@ -51,6 +51,7 @@ async def observe(ctx: context.RequestContext, question: Question) -> observatio
         departures += ctx.component(followers.Reports).table.find_departures(question.folder, ctx.clock.monotonic())
         programs += await _list_clients(ctx, question.folder, question.revision)
     assert ctx.kv is not None, "the leader always has a keyspace"
+    joined = {one.site for server, one in survey.servers.items() if membership.is_enrolled(server)}
     is_reconnecting = bool(summary.waiting_servers) and not ctx.settled
     return observations.Observation(
         requested_at,
@@ -64,7 +65,10 @@ async def observe(ctx: context.RequestContext, question: Question) -> observatio
         invalid_sites=ctx.kv.owned.table_of(question.folder.encode()).invalid_sites,
         roles={
             (server.name, one.name): observations.Role(
-                one.identity, replica_sets.max_postponement_s(one), replica_sets.name_of(ctx.state.expanded, one)
+                one.identity,
+                replica_sets.max_postponement_s(one),
+                replica_sets.name_of(ctx.state.expanded, one),
+                _takes_settings(one),
             )
             for server in survey.servers.values()
             for one in ctx.state.expanded.by_server.get(server.name, ())
@@ -75,6 +79,8 @@ async def observe(ctx: context.RequestContext, question: Question) -> observatio
         stopped=set(stopped),
         departures=departures,
         rescued=rescued,
+        settled_sites=survey.settled_sites(),
+        serverless_sites=set(question.sites) - joined,
     )
 
 
@@ -95,6 +101,17 @@ def _find_sites_without(ctx: context.RequestContext, folder: str, sites: Collect
             folders = [*last_listings.get(server, ()), *(own for placed in roles for own in _list_prefixes(placed))]
             lacking |= {one.site} if any(reader_table.overlap(own, folder) for own in folders) else set()
     return lacking
+
+
+def has_settings_role(ctx: context.RequestContext, folder: str, sites: Collection[str]) -> bool:
+    """Return whether a role at one of these sites takes its settings from a folder."""
+    servers = (one.name for one in ctx.convergence.targets.values() if one.site in sites)
+    roles = (one for name in servers for one in ctx.state.expanded.by_server.get(name, ()) if one.enabled)
+    return any(reader_table.overlap(_list_prefixes(one)[0], folder) for one in roles if _takes_settings(one))
+
+
+def _takes_settings(placed: expansion.PlacedRole) -> bool:
+    return placed.type == "process" and bool(placed.params.get("settings"))
 
 
 def _list_prefixes(placed: expansion.PlacedRole) -> list[str]:

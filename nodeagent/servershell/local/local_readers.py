@@ -208,6 +208,7 @@ class LocalReaders:
             self._table.has_overflow(query.prefix),
             tuple(itertools.islice((one for one in self._table.find_ended(query.prefix, now) if not one.role), ENDED)),
             departures=tuple(heapq.nsmallest(ENDED, departures, key=lambda one: one.program.age_s)),
+            has_settled=now - self._began_at >= program_hosts.SUCCESSOR_S,
         )
 
     def _find_unreported_rejections(

@@ -1,4 +1,4 @@
-"""`python -m tests.drill.ordinary_days`: 50 good changes of settings meet the events of ordinary days.
+"""`python -m tests.drill.ordinary_days`: 52 good changes of settings meet the events of ordinary days.
 
 Needs root, and takes about 15 minutes. The drill runs in namespaces of its own, with which all its processes end. The
 exit code is 1 if a change has gone back or has reached its deadline. The logs are then kept.

@@ -1,4 +1,4 @@
-"""Writes 50 good changes without any option, and lets an ordinary event happen during each of them.
+"""Writes 52 good changes without any option, and lets an ordinary event happen during each of them.
 
 Every kind of event has a folder of its own, and the folders change at the same time. No change may go back or reach its
 deadline, and every program that still runs must come to use the new value.
@@ -23,7 +23,7 @@ from tests.drill.ordinary_days import program
 from tests.support import conditions
 from tiercast import errors
 
-OPEN_SHOPS, CLOSING_SHOPS = ("b1", "b2"), ("s1", "s2", "s3")
+OPEN_SHOPS, CLOSING_SHOPS, NIGHT_SHOPS = ("b1", "b2"), ("s1", "s2", "s3"), ("n1", "n2")
 DEADLINE_S = 30.0 + verdicts.GRACE_S
 """The deadline of one stage. The drill gives a whole command no more than that."""
 EVENT_S = 5.0  # between the first use of a value and the event
@@ -34,7 +34,7 @@ OWN_HOST = ("unshare", "--uts", "sh", "-c", 'hostname "$0" && exec "$@"')
 
 
 class System(wrong_values.System):
-    sites = {"c1": "central"} | {site: site for site in (*OPEN_SHOPS, *CLOSING_SHOPS)}
+    sites = {"c1": "central"} | {site: site for site in (*OPEN_SHOPS, *CLOSING_SHOPS, *NIGHT_SHOPS)}
 
 
 class Day:
@@ -62,6 +62,10 @@ class Day:
 
     def prepare(self):
         """Start what the next event needs."""
+
+    def write(self, key, value):
+        """Return the result of the command, once the change has passed or has gone back."""
+        return self.drill.team.kv("put", key, value)
 
     def meet(self, first):
         """By default, the event is going on all the time."""
@@ -102,6 +106,11 @@ class Day:
         process = self.running.pop(name)
         os.killpg(process.pid, signal.SIGTERM) if "supervisor" in process.args else process.terminate()
         process.wait()
+
+    def close(self, shop):
+        agent = self.drill.world.shells.pop(shop)
+        self.drill.system.run("server", "stop", "--dir", str(self.drill.world.directory(shop)))
+        agent.wait()
 
 
 class Job(Day):
@@ -199,18 +208,48 @@ class Closing(Day):
 
     def meet(self, first):
         self._closed = first
-        agent = self.drill.world.shells.pop(first)
-        self.drill.system.run("server", "stop", "--dir", str(self.drill.world.directory(first)))
-        agent.wait()
+        self.close(first)
 
     def recover(self):
         self.drill.world.start(self._closed)
+
+
+class Night(Day):
+    """The change is written while all shops are closed, and they open together. Only one of them may try it."""
+
+    shops = NIGHT_SHOPS
+
+    def prepare(self):
+        for shop in self.shops:
+            self.close(shop)
+        self.drill.system.wait(lambda: len(self._read()["offline_servers"]) == len(self.shops), "the shops are offline")
+
+    def write(self, key, value):
+        ran = super().write(key, value)
+        if self._list_states() != ["untried"]:
+            self.drill.violations.append(f"{self.name} {value}: the change does not wait for a shop")
+        for shop in self.shops:
+            self.drill.world.start(shop)
+        is_open = {"untried", "running"}.intersection
+        conditions.until(lambda: not is_open(self._list_states()), "the change ends", DEADLINE_S, pause_s=2.0)
+        return ran
+
+    def meet(self, _first):
+        if len(users := set(self.list_users(self.value))) > 1:
+            self.drill.violations.append(f"{self.name} {self.value}: {sorted(users)} have got the change together")
+
+    def _read(self):
+        return self.drill.system.read("readers", dict, prefix=self.folder)
+
+    def _list_states(self):
+        return [one["state"] for one in self._read().get("staged", ())]
 
 
 DAYS = (
     (Job, "client", 5), (Job, "exec", 3), (ShopJob, "client", 4), (Scaling, "client", 5), (Scaling, "exec", 3),
     (Rolling, "client", 5), (Rolling, "exec", 3), (Broken, "client", 3), (Broken, "exec", 3), (Workers, "client", 5),
     (Slow, "exec", 3), (SlowShop, "role", 2), (Database, "client", 2), (Database, "exec", 2), (Closing, "role", 2),
+    (Night, "role", 2),
 )  # fmt: skip
 
 
@@ -288,7 +327,7 @@ class Drill:
         day.prepare()
         day.value, began, key = value, time.monotonic(), f"{day.folder}price"
         with concurrent.futures.ThreadPoolExecutor(1) as pool:
-            command = pool.submit(lambda: (self.team.kv("put", key, value), time.monotonic() - began))
+            command = pool.submit(lambda: (day.write(key, value), time.monotonic() - began))
             first = self.system.wait(lambda: day.list_users(value), f"a program of {day.name} uses {value}")[0]
             time.sleep(EVENT_S)
             is_during = not command.done()

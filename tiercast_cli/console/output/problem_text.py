@@ -25,7 +25,7 @@ def table(console: session.Session, view: base.StatusView, *, every: bool) -> li
             one.site,
             *([", ".join(one.applications)] if has_applications else []),
             durations.format_duration(max(1, round(wall - one.since))),
-            f"{one.summary}{one.code and f' ({one.code})'}: {one.cause}; run `{one.command}`",
+            f"{one.summary}{_format_code(one)}: {one.cause}; run `{one.command}`",
         )
         for one in shown
     ]
@@ -53,3 +53,8 @@ def explained_servers(view: base.StatusView) -> set[str]:
     """Return the servers that have not converged because of a listed problem of one of their roles."""
     listed = (one for one in view.problems or () if one.severity != problems.INFO)
     return {one.server for one in listed if one.kind == problems.ROLE}
+
+
+def _format_code(problem: problems.OpenProblem) -> str:
+    """The summary of a problem with settings already says in words what its code says."""
+    return f" ({problem.code})" if problem.code and problem.kind != problems.SETTINGS else ""

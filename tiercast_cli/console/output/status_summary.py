@@ -178,7 +178,9 @@ def notes(view: base.StatusView, *, every: bool) -> Iterator[str]:
         yield f"staged rollout of {wording.revision(view.staged, first)}{progress}{hint}"
     for one in view.staged_settings or ():
         stage = f"stage {one.stage} of {one.stages}, waiting for {one.waits_for}"
-        yield f"staged change of the settings in {one.prefix.removeprefix('/kv/')} by {one.author}: {stage}"
+        state = f"waiting for {one.waits_for} to try it; it can still go back" if one.is_untried else stage
+        kind = "untried" if one.is_untried else "staged"
+        yield f"{kind} change of the settings in {one.prefix.removeprefix('/kv/')} by {one.author}: {state}"
     if view.migration:
         yield "a migration is in progress; see `tiercast migration`"
     if view.trial:

@@ -349,18 +349,19 @@ def _settle(
     """
     writer, last, result = review.writer, plan.last_change, kv_writes.Result(fields)
     is_running = last is not None and last.state == staged_changes.RUNNING
-    if last is not None and is_running and last.is_written and not review.dry_run:
+    if last is not None and is_running and last.is_in_folder and not review.dry_run:
         if writer.urgent and (review.yes or console.confirmed("end the staged change, and write the values at once?")):
             kv_stages.withdraw(console, last, keeps_folder=False)
             raise _OutdatedPlanError(make_plan())
         if not _has_seen(plan, last):
             raise _OutdatedPlanError(make_plan())
-    if last is not None and is_running and not last.is_written:
+    if last is not None and is_running and not last.is_in_folder:
         console.message(f"note: this command ends the staged change by {last.author}, which has other values")
         is_wanted = not review.dry_run and (review.yes or console.confirmed("end the staged change?"))
         if is_wanted and not kv_stages.withdraw(console, last):
             raise _OutdatedPlanError(make_plan())
         is_running, last = False, None
+    _settle_untried(console, plan, review)
     if review.dry_run:
         printing.print_structured(console, review.form, msgspec.json.encode(fields))
         return exits.Exit.OK
@@ -375,6 +376,19 @@ def _settle(
         if not has_stayed or (writer.wait is not None and not code):
             kv_stages.withdraw(console, last)
     return code
+
+
+def _settle_untried(console: session.Session, plan: Plan, review: Review) -> None:
+    """Name an untried change. With --urgent, its sites get the folder's values instead."""
+    if (last := plan.last_change) is None or last.state != staged_changes.UNTRIED:
+        return
+    question = "give all sites the untried values at once?"
+    if review.writer.urgent and not review.dry_run and (review.yes or console.confirmed(question)):
+        found = review.writer.submit(_to_request(plan) | {"keeps_history": True})
+        for warning in found.warnings:
+            console.message(f"warning: {warning}")
+    else:
+        console.message("\n".join(kv_stages.describe(last)))
 
 
 def _has_seen(plan: Plan, change: staged_changes.Change) -> bool:
@@ -459,9 +473,9 @@ def write_latest(
             return plan, _follow(console, plan, found, writer)
         if (last := find_last_change(console, plan.prefix)) is None or last.state != staged_changes.RUNNING:
             break
-        is_corrected = not last.is_written and bool(last.values) and all(map(is_own_value, last.values))
+        is_corrected = not last.is_in_folder and bool(last.values) and all(map(is_own_value, last.values))
         if writer.urgent or is_corrected:
-            kv_stages.withdraw(console, last, keeps_folder=not last.is_written)
+            kv_stages.withdraw(console, last, keeps_folder=not last.is_in_folder)
         else:
             writer.await_end(last)
     assert plan.guard is not None, "an owned folder always has one"

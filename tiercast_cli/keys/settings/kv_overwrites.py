@@ -31,7 +31,7 @@ def restate(
     with that change, or if they would undo a part of it that is another account's work.
     """
     last = kv_changes.find_last_change(console, plan.prefix)
-    if last is None or last.state != staged_changes.RUNNING or last.is_written:
+    if last is None or last.state != staged_changes.RUNNING or last.is_in_folder:
         return None
     sections = {one.selector: one.values for one in plan.sections.change.sections} if plan.sections else None
 
@@ -69,7 +69,7 @@ def add_to_plan(console: session.Session, plan: kv_changes.Plan) -> None:
         names = wording.listing(name for one, name in undone if one == author)
         plan.undone.append(f"the change by {author} would be undone: {names}")
     staged = plan.last_change
-    if staged and staged.state == staged_changes.RUNNING and not staged.is_written and staged.author != own():
+    if staged and staged.state == staged_changes.RUNNING and not staged.is_in_folder and staged.author != own():
         plan.undone.append(f"the staged change by {staged.author} would end")
 
 

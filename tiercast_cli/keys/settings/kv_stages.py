@@ -32,9 +32,14 @@ _ADVICE: Final = {
     staged_changes.WENT_BACK: "correct the settings, and run the command again; if the values are right and the "
     "program is at fault, --urgent writes them at once",
 }
-_EXITS: Final = {staged_changes.PASSED: exits.Exit.OK, staged_changes.SUPERSEDED: exits.Exit.SUPERSEDED}
+_EXITS: Final = {
+    staged_changes.PASSED: exits.Exit.OK,
+    staged_changes.UNTRIED: exits.Exit.OK,
+    staged_changes.SUPERSEDED: exits.Exit.SUPERSEDED,
+}
 _ENDINGS, _name = change_requests.ENDINGS, change_requests.format_folder
 _UNREADABLE: Final = frozenset({exits.Exit.NOT_ALLOWED, exits.Exit.CONFLICT, exits.Exit.USAGE})
+_OPEN: Final = frozenset({staged_changes.RUNNING, staged_changes.UNTRIED})
 _COMPLETED: Final = frozenset({staged_changes.PASSED, staged_changes.REJECTED})
 
 
@@ -97,7 +102,7 @@ def advise_on_several_keys(change: staged_changes.Change) -> str:
 
 def print_stages(console: session.Session, change: staged_changes.Change, say: Callable[[str], None]) -> None:
     """A change that has only the clients of the coordinator has nothing to list."""
-    if any(one.sites for one in change.stages):
+    if _count_sites(change.stages):
         say("\n".join(_describe_stages(change)))
     for warning in change.warnings:
         console.message(f"warning: {warning}")
@@ -105,9 +110,9 @@ def print_stages(console: session.Session, change: staged_changes.Change, say: C
 
 def _describe_stages(change: staged_changes.Change) -> Iterator[str]:
     """Yield the lines about who gets a change when."""
-    time = durations.format_option(change.stage_s)
     for number, one in enumerate(change.stages, 1):
-        chosen = [site for site in one.sites if site not in one.added]
+        chosen = [site for site in one.sites if site not in {*one.added, *one.without_programs}]
+        time = durations.format_option(one.run_s or change.stage_s)
         receivers, length = [_list_sites(chosen)] if chosen else [], "until ready" if one.is_brief else time
         receivers += ["all other programs"] if number == len(change.stages) else []
         who = " and ".join(receivers) or "no site"
@@ -115,7 +120,12 @@ def _describe_stages(change: staged_changes.Change) -> Iterator[str]:
         if one.added:
             yield f"added to stage {number}, to try values that would otherwise be untried: {_list_sites(one.added)}"
     for cause, sites in change.left_for_last.items():
-        yield f"left for the last stage ({cause}): {wording.listing(sites)}"
+        if listed := [site for site in sites if site not in change.stages[-1].without_programs]:
+            yield f"left for the last stage ({cause}): {wording.listing(listed)}"
+
+
+def _count_sites(stages: Sequence[staged_changes.Stage]) -> int:
+    return sum(len(set(one.sites).difference(one.without_programs)) for one in stages)
 
 
 def _list_sites(sites: Sequence[str]) -> str:
@@ -123,13 +133,16 @@ def _list_sites(sites: Sequence[str]) -> str:
 
 
 def _describe_return(change: staged_changes.Change) -> Iterator[str]:
-    reached, total = len(change.reached_sites), sum(len(one.sites) for one in change.stages)
+    reached, total = len(change.reached_sites), _count_sites(change.stages)
     if change.state == staged_changes.STUCK:
         yield "the change could not go back, so its values are still in the folder"
     elif change.state == staged_changes.REJECTED:
         yield f"the change stays in the folder{'' if change.auto_revert else ', because of --no-auto-revert'}"
     elif change.is_written:
         yield f"went back everywhere; the folder had the change from revision {change.revision}"
+    elif change.is_deferred:
+        spared = f"; {wording.count(total - reached, 'site')} never received the change" if total > reached else ""
+        yield f"the folder has its earlier values again{spared}"
     elif reached and change.state == staged_changes.SUPERSEDED:
         yield f"the change had reached {wording.count(reached, 'site')}; the folder's current values apply again"
     elif reached:
@@ -145,13 +158,15 @@ def describe(change: staged_changes.Change) -> Iterator[str]:
     head = f"the staged change of {_name(change.prefix)} by {change.author}"
     if change.state == staged_changes.RUNNING:
         yield f"{head} is in stage {change.stage} of {len(change.stages)}, and waits for {change.waits_for}"
+    elif change.state == staged_changes.UNTRIED:
+        yield f"{head} is untried, and can still go back; it waits for {change.waits_for}"
     elif change.has_problem:
         yield f"{head} {_ENDINGS.get(change.state, change.state)} in {change_requests.describe_cause(change)}"
 
 
 def describe_history(change: staged_changes.Change) -> Iterator[str]:
     """Yield a line for each recent change of a folder, newest first."""
-    is_running = change.state == staged_changes.RUNNING
+    is_running = change.state in _OPEN
     yield from describe(change) if is_running else ()
     ended: list[staged_changes.Change | staged_changes.Outcome] = [change, *change.earlier]
     for one in ended[is_running:]:
@@ -232,6 +247,8 @@ def _describe_end(change: staged_changes.Change) -> Iterator[str]:
         if change.watched_until:
             time = durations.format_option(change.watch_s)
             yield f"the coordinator watches the change for {time}, and takes it back if programs fail because of it"
+    elif change.state == staged_changes.UNTRIED:
+        yield from describe(change)
     elif not change.stages:
         yield f"the change {_ENDINGS.get(change.state, change.state)}: {change.cause}"
     else:
@@ -311,13 +328,13 @@ def abort(prefix: str, form: str) -> int:
     """
     console, folder = session.current(), key_names.absolute(prefix).removesuffix("/") + "/"
     before = read(console, folder)
-    if before is None or not (before.state == staged_changes.RUNNING or before.has_problem):
+    if before is None or not (before.state in _OPEN or before.has_problem):
         last = "" if before is None else f"; the last one {_ENDINGS.get(before.state, before.state)}"
         hint = f"to undo a change, see `tiercast kv history {_name(folder)} --prefix`"
         raise errors.RefusedError(f"no staged change of {_name(folder)} is running{last}", hint=hint)
     answer = kv_requests.post(console, "abort", {"prefix": before.prefix, "id": before.id})
     after = answer.as_(staged_changes.Found).change
-    was_running = before.state == staged_changes.RUNNING
+    was_running = before.state in _OPEN
     if after is None or after.id != before.id or (was_running and after.state in _COMPLETED):
         raise errors.ConflictError("the staged change has just ended by itself", hint="see `tiercast kv readers`")
     if not printing.print_structured(console, form, answer.body):

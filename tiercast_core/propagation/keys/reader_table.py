@@ -73,6 +73,8 @@ class ServerReaders(msgspec.Struct, frozen=True, omit_defaults=True):
     """Why the server has given up a trial of the folder, if it has; see `trials`."""
     departures: tuple[Departure, ...] = ()
     """The latest ones."""
+    has_settled: bool = False
+    """Whether the agent has run for so long that the programs of its machine have had time to start."""
 
 
 class _Item(Protocol):

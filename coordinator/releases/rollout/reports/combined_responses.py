@@ -39,7 +39,6 @@ def combine_plans(parts: Sequence[base.Planned], whole: base.Planned) -> base.Pl
         parts=tuple(parts),
         overwrites=tuple(dict.fromkeys(found for one in parts for found in one.overwrites)),
         obstacles=tuple(dict.fromkeys(found for one in parts for found in one.obstacles or ())) or msgspec.UNSET,
-        replaces=tuple(dict.fromkeys(found for one in parts for found in one.replaces or ())) or msgspec.UNSET,
     )
 
 

@@ -17,7 +17,7 @@ from tiercast_core import names
 from tiercast_core.document import maintenance_windows
 from tiercast_core.document.migration import kinds, steps
 from tiercast_core.propagation import restart_gate
-from tiercast_core.propagation.protocol import messages, objects
+from tiercast_core.propagation.protocol import messages, objects, role_details
 
 DEADLINE_S = 600.0  # a server that is still not ready after this long will not recover without help
 RETRY_GRACE_S = 60.0  # after a retry, a failed program may need this long to start again
@@ -306,7 +306,9 @@ def _next_action(record: Record, observed: Observed, now: float) -> Decision:
         or _progress(record, step, observed, now)
     )
     if isinstance(decision, Stop) and step.on_failure is OnFailure.REVERT and not decision.is_earlier_fault:
-        return Revert(f"{record.name} was reverted automatically: {decision.reason}")
+        return Revert(
+            f"{record.name} was reverted automatically: {role_details.without_momentary_state(decision.reason)}"
+        )
     return decision
 
 

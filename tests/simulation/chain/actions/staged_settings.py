@@ -139,16 +139,34 @@ def fix_staged_settings(world):
             raise BrokenPromiseError("keys", f"the urgent price {price} has been replaced by {found.output}")
 
 
+@registry.action(weight=0, value=("good", "wrong", "crashing"))
+def write_untried_settings(world, value):
+    """For stories: no program is running, so the command succeeds at once, and the folder has the price."""
+    price = _price(value)
+    result = world.tiercast("kv", "put", f"{FOLDER}price", price, must=True)
+    _notes(world).first_sites[price] = "the first site that returns"
+    stored, state = int(world.tiercast("kv", "get", f"{FOLDER}price", must=True).output), _open_change(world)["state"]
+    if (stored, state) != (price, "untried"):
+        raise BrokenPromiseError("story", f"the folder has {stored}, and the change is {state}: {result.errors}")
+
+
+@registry.action(weight=0)
+def stop_staged_programs(world):
+    """For stories."""
+    for program in (one for one in _notes(world).programs if one.process.is_alive):
+        KERNEL.end(program.process, -signal.SIGTERM)
+
+
 def _open_change(world):
     """Return the change if it is running or has a problem. Without a coordinator, it counts as running."""
     result = world.tiercast("kv", "readers", FOLDER, "-o", "json", quiet=True)
     return {"state": "running"} if result.status else next(iter(result.json().get("staged", ())), {"state": "closed"})
 
 
-def _await_end(world):
+def _await_end(world, states=("running",)):
     def is_over():
         change = _open_change(world)
-        return change["state"] != "running" or change.get("waits_for") == "the end of the freeze"
+        return change["state"] not in states or change.get("waits_for") == "the end of the freeze"
 
     if not world.wait_for(END_S, is_over, pause_s=10.0):
         raise BrokenPromiseError("keys", f"a staged change does not end: {_open_change(world)}")
@@ -171,7 +189,7 @@ def _finish(world):
 @registry.action(weight=0, state=("closed",), prices=(1,))
 def expect_staged_end(world, state, prices):
     """For stories: the change ends in this way, and the folder and the programs then have so many different prices."""
-    _await_end(world)
+    _await_end(world, ("running", "untried"))
     world.wait(3.0)
     found = {one.price for one in _notes(world).programs if one.process.is_alive}
     found.add(int(world.tiercast("kv", "get", f"{FOLDER}price", must=True).output))

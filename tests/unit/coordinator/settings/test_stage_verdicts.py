@@ -228,6 +228,7 @@ def test_a_process_without_a_connection_passes_with_its_next_report():
 def test_a_restarted_program_must_last_for_a_minute(at):
     stage = Stage(at(999))
     assert [stage.at(now, at(now)) for now in (1, 60, 61)] == [WAIT, WAIT, PASS]
+    assert stage.verdict.text.endswith("healthy for 1m")
 
 
 @pytest.mark.parametrize(("tries_once", "times"), [(True, (4, 5)), (False, (4, 5, 64, 65))])

@@ -98,12 +98,10 @@ async def test_a_good_change_passes_its_stages_and_reaches_the_folder_last(world
     assert (done.exit, done.out.splitlines()[2:-1]) == (0, [
         "stage 1 of 3 (site:b1, 0s): 1 site (b1)",
         "stage 2 of 3 (3, 0s): 2 sites (b3, b4)",
-        "stage 3 of 3 (rest, 0s): 2 sites (b5, central) and all other programs",
-        "left for the last stage (without a reporting program): central",
+        "stage 3 of 3 (rest, 0s): 1 site (b5) and all other programs",
         "stage 1 of 3: 1 program at 1 site has accepted, and was healthy for 0s",
         "stage 2 of 3: 2 programs at 2 sites have accepted, and were healthy for 0s",
         "stage 3 of 3: 4 programs at 4 sites have accepted, and were healthy for 0s (including the earlier stages)",
-        "no program has confirmed at central",
     ])  # fmt: skip
     assert await world.everywhere("banner") == ["Hello", None, "Hello", "Hello", "Hello"]
     assert (await world.changes("till/banner"))[0] == ("Hello", "admin")
@@ -114,7 +112,7 @@ async def test_a_wrong_value_stops_at_the_pilot_and_a_revert_in_git_closes_the_p
     done = await world.kv_apply(UNLUCKY, SECTIONS, *STAGES)
     assert (done.exit, done.out.splitlines()[-2:]) == (5, [
         "stage 1 of 3: rejected by till on b1-a: 13 is unlucky",
-        "went back at 1 site; 4 sites never received the change",
+        "went back at 1 site; 3 sites never received the change",
     ])  # fmt: skip
     assert await world.everywhere("banner") == WELCOME
     assert [site for site, seen in world.seen.items() if any(WRONG in one.values() for one in seen)] == ["b1"]
@@ -225,14 +223,29 @@ async def test_a_change_that_cannot_be_staged_writes_nothing(world, words, how, 
     assert (await world.store.scan(b"/kv")).items == before
 
 
-async def test_a_change_that_no_site_can_try_is_written_with_a_warning(world):
+async def test_a_change_that_no_site_can_try_is_written_and_stays_untried_until_it_is_urgent(world):
     world.offline = set(staged_world.BRANCHES)
-    done = await world.kv_apply(HELLO, SECTIONS)
-    assert (done.exit, "no program has tried" in done.stderr, (await world.values("till/"))["banner"]) == (
-        0,
-        True,
-        "Hello",
-    )
+    before, done = await world.everywhere("banner"), await world.kv_apply(HELLO, SECTIONS)
+    assert (done.exit, (await world.values("till/"))["banner"]) == (0, "Hello")
+    assert ("is untried" in done.stderr, "can still go back" in done.stderr) == (True, True)
+    assert "untried change of the settings in till/ by admin" in (await world.tiercast("status")).out
+    again = await world.kv_apply(HELLO, SECTIONS)
+    assert (again.exit, "is untried" in again.stderr, await world.everywhere("banner")) == (0, True, before)
+    assert (await world.kv_apply(HELLO, SECTIONS, "--urgent")).exit == 0
+    assert ((await world.at("b1"))["banner"], world.change.state) == ("Hello", "superseded")
+
+
+async def test_a_stage_is_announced_with_the_time_that_a_restart_needs(world):
+    world.fields = {site: {"restarts": True} for site in staged_world.BRANCHES}
+    done = await world.kv_apply(HELLO, SECTIONS, "--stage-time", "30s", "--dry-run")
+    assert " (1, 1m): 1 site (b1)" in done.out
+
+
+async def test_an_untried_change_can_be_aborted(world):
+    world.offline, before = set(staged_world.BRANCHES), await world.values("till/")
+    await world.kv_apply(HELLO, SECTIONS)
+    done = await world.tiercast("kv", "abort", "till/")
+    assert (done.exit, world.change.state, await world.values("till/")) == (0, "aborted", before)
 
 
 async def test_a_freeze_rejects_a_staged_change_but_neither_a_dry_run_nor_an_urgent_one(world):

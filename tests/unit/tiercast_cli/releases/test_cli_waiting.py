@@ -15,6 +15,7 @@ from tiercast_core import names
 
 ROLLOUT = base.Verb.ROLLOUT
 LOST = errors.UnreachableError("no answer from https://127.0.0.1:8443: connection refused")
+STEPS = (1, "servers"), (1, "healthy_time"), (1, "healthy_time"), (2, "servers")
 RUNNING = fake_mic.rollout("running", ready=4, blocking=(fake_mic.LATE,), index=3)
 REACHED = fake_mic.rollout("reached", ready=5, reachable=5, absent=(fake_mic.AWAY,), index=5)
 NO_MIC = base.Problem("no_coordinator", "no coordinator (MIC) answers now")
@@ -62,6 +63,16 @@ def test_without_a_terminal_only_a_long_wait_prints_progress(cli: terminal.Termi
     assert "servers ready" not in applied(cli).stderr
     cli.system.answers[ROLLOUT] = RUNNING
     assert applied(cli, "--timeout", "3m").stderr.count("running: 4/6 servers ready; waiting for n2") == 1
+
+
+def test_a_log_gets_one_line_for_each_step_of_a_staged_rollout(cli: terminal.Terminal) -> None:
+    replace, staged = msgspec.structs.replace, fake_mic_holds.STAGED
+    steps = [replace(staged, state="running", stage=stage, waiting_for=cause, reason=cause) for stage, cause in STEPS]
+    cli.system.answers[base.Verb.STAGES] = [*steps, replace(staged, state="aborted")]
+    accepted = replace(fake_mic.GOOD[base.Verb.APPLY], version=staged.version, rollout="", staged=True)
+    cli.system.answers[base.Verb.APPLY] = accepted
+    lines = applied(cli, "--stages", "1,50%,rest").stderr.splitlines()
+    assert [one[:12] for one in lines if one.startswith("stage ")] == ["stage 1 of 3"] * 2 + ["stage 2 of 3"]
 
 
 def test_an_error_during_the_wait_says_that_the_change_was_accepted(cli: terminal.Terminal) -> None:
