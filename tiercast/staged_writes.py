@@ -57,7 +57,7 @@ async def submit(
             f"the change has been submitted, but its outcome is not known: {error.message}",
             hint=change_requests.describe_continuation(found.change),
         ) from error
-    if change.state != staged_changes.PASSED:
+    if change.state not in {staged_changes.PASSED, staged_changes.UNTRIED}:
         raise _to_error(change)
     return change.revision or (await api.send(api_client.Ask(path=f"{key_requests.KV}/usage"))).as_(kv.Usage).revision
 

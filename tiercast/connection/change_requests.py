@@ -16,6 +16,7 @@ COLLECTING_PAUSE_S: Final = 0.5  # before a change is sent again while the list 
 CONFLICT_PAUSE_S: Final = 0.1  # the longest pause before a change is sent again after a conflict
 ENDINGS: Final = {
     staged_changes.PASSED: "has passed",
+    staged_changes.UNTRIED: "is untried",
     staged_changes.WENT_BACK: "went back",
     staged_changes.STUCK: "could not go back",
     staged_changes.ABORTED: "went back",

@@ -152,7 +152,8 @@ async def _ask_servers(ctx: context.RequestContext, folder: bytes) -> _Uses:
     seen = await surveys.observe(ctx, question)
     if seen.offline_sites or seen.incomplete or seen.collecting_s:
         return {keys.KV: {None}}
-    return _collect((one.prefix, one.uses or None) for one in seen.programs)
+    programs = *seen.programs, *(one.program for one in seen.departures)
+    return _collect((one.prefix, one.uses or None) for one in programs)
 
 
 def _find_use(ctx: context.RequestContext, space: transactions.Keyspace, key: bytes) -> bool | None:

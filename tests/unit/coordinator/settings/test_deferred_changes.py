@@ -185,7 +185,8 @@ def test_only_a_site_that_has_just_started_waits_for_programs(settled_sites, wai
 
 async def test_programs_that_were_stopped_keep_their_sites_held(world):
     world.offline, world.ends = set(), dict.fromkeys(BRANCHES, (readers.STOPPED, 100.0))
-    assert (await submit(world, {"banner": WRONG})).outcome == "untried"
+    declined = await world.call(V.KV_PUT, kv.Put(key="till/banner", value=WRONG, unless_used=True))
+    assert (declined["succeeded"], (await submit(world, {"banner": WRONG})).outcome) == (False, "untried")
     del world.ends["b3"]
     assert (await end(world), list_receivers(world, WRONG)) == ("went_back", ["b3"])
 
