@@ -179,7 +179,7 @@ class Survey:
         """Return the servers that have given up a trial, with their causes."""
         return {self.servers[key].name: one.content.rescue for key, one in self._known().items() if one.content.rescue}
 
-    def settled_sites(self) -> set[str]:
+    def settled_sites(self) -> set[names.SiteName]:
         """Return the sites whose responding servers have all run for a while."""
         sites = [(self.servers[server].site, one.content.has_settled) for server, one in self._known().items()]
         return {site for site, _ in sites} - {site for site, has_settled in sites if not has_settled}
