@@ -327,7 +327,7 @@ class Feed:
             total_bytes = sum(EVENT_BYTES + len(event.item.key) + len(event.item.value) for event in events)
             await reserve(min(total_bytes + previous_bytes, limits.KV_PAGE_BYTES))
         response = await _watch_response(events, previous, revision, self._encoding)
-        written = response.events[-1].item.mod_revision
+        written = max(one[-1].item.mod_revision for one in (response.events, response.types) if one)
         if not self._exact and (staged := await self._access.find_staged(self._prefix, written, is_write=True)):
             response = msgspec.structs.replace(response, staged=staged)
         self._next_revision = response.revision + 1

@@ -57,7 +57,7 @@ def answer(ctx: context.RequestContext, account: str, ack: readers.Ack) -> reade
     if ack.turn is None:
         return _answer_live_process(ctx, account, ack) if ack.staged else readers.Acked()
     changes = (one.change for one in _list_written(ctx, ack.prefix)) if ack.turn.phase == "asking" else ()
-    canary_s = max((max(one.stage_s, one.probation_s) for one in changes), default=0.0)
+    canary_s = max((max(one.stage_s, one.probation_s * ack.restarts) for one in changes), default=0.0)
     table, is_collecting = ctx.component(followers.Reports).table, followers.collecting_s(ctx) > 0
     return turn_grants.answer(
         table, account, ack, ctx.clock.monotonic(), is_collecting=is_collecting, canary_s=canary_s

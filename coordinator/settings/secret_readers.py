@@ -62,7 +62,7 @@ async def _check_clients(
             records[token] = await accounts.find_token(ctx.store, token, ctx.fallback)
         record, prefix = records[token], key_secrets.to_secret_name(ack.prefix)
         if not ack.id.endswith(readers.TAKES_SECRETS):
-            cause = "`kv render` and the clients before 0.14.0 do not read a folder's secrets"
+            cause = "the commands and clients before 0.14.0 do not read a folder's secrets"
         elif ack.prefix == key_names.ROOT:
             cause = "a reader of all keys gets no secrets"
         elif record is not None and not record.person.has_added_right(scopes.REVEAL, prefix):

@@ -83,7 +83,7 @@ def test_a_snapshot_is_at_one_revision_however_its_watches_interleave(changes, d
         watch, start = watches[index], positions[index]
         positions[index] = end = min(start + count, len(history) + 1)
         events = [event for event in history[start - 1 : end - 1] if watch.contains(event.item.key)]
-        current.advance(watch, events, end)
+        current.advance(watch, kv.Watched(revision=end, events=tuple(events)))
         assert current.revision == max(positions)
         assert current.values == {selection: read(selection, current.revision) for selection in current.values}
 

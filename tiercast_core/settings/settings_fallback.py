@@ -164,6 +164,11 @@ class Fallback[V: Values]:
         return self.running is not None and self.running.variables in self._failed and self.experiment.wants_old
 
     @property
+    def is_worse(self) -> bool:
+        """Whether the metrics have rejected the newest values."""
+        return self.experiment.is_rejected
+
+    @property
     def is_undecided(self) -> bool:
         """Whether the newest values have failed, and the current run may still prove or reject them. That is not so
         for a program that stays down with all values.

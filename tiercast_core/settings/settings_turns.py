@@ -1,7 +1,7 @@
 """Asks for a turn before a replica restarts for new settings, and keeps the turn until the replica is ready again.
 
-The `process` role and `kv exec --restart` share this state machine, and `propagation.keys.turns` answers it. The module
-is pure, and all times are seconds of a monotonic clock.
+The `process` role, `kv exec --restart` and `kv render --watch` share this state machine, and `propagation.keys.turns`
+answers it. The module is pure, and all times are seconds of a monotonic clock.
 
 Invariants:
 
@@ -17,16 +17,40 @@ from typing import Protocol
 import msgspec
 
 from tiercast.api import readers
-from tiercast_core.settings import settings_fallback
 
 _STARTS = 3  # a turn may need two attempts and the return to the last good values
 ASKING = readers.TurnDecision(reason="it is asking for its turn")
 
 
-class Values(settings_fallback.Values, Protocol):
+class Values(Protocol):
     @property
     def digest(self) -> str:
-        """The result of `compute_digest`."""
+        """A name that is the same for all replicas, such as the result of `compute_digest`."""
+
+
+class Program[V: Values](Protocol):
+    """The state of a replica's program, with the meanings that `settings_fallback.Fallback` gives these names."""
+
+    @property
+    def newest(self) -> V | None: ...
+    @property
+    def running(self) -> V | None: ...
+    @property
+    def in_use(self) -> V | None: ...
+    @property
+    def is_ready(self) -> bool: ...
+    @property
+    def can_fall_back(self) -> bool: ...
+    @property
+    def must_leave(self) -> bool: ...
+    @property
+    def is_undecided(self) -> bool: ...
+    @property
+    def rejection(self) -> str: ...
+    @property
+    def is_worse(self) -> bool: ...
+    @property
+    def ready_timeout_s(self) -> float: ...
 
 
 def compute_digest(keys: Mapping[str, str | None], secrets_state: str = "") -> str:
@@ -41,12 +65,12 @@ reach this replica a moment later.
 
 
 class TurnTaker[V: Values]:
-    """The turns of one replica. Its owner calls `observe` after each change of the `Fallback` or of the readiness,
-    and then `ask` if a restart is due, or else `withdraw`. Only these methods read the `Fallback`.
+    """The turns of one replica. Its owner calls `observe` after each change of the `Program` or of the readiness,
+    and then `ask` if a restart is due, or else `withdraw`. Only these methods read the `Program`.
     """
 
-    def __init__(self, fallback: settings_fallback.Fallback[V], name: str = "", command: str = "") -> None:
-        self._fallback = fallback
+    def __init__(self, program: Program[V], name: str = "", command: str = "") -> None:
+        self._program = program
         self._observed = readers.Turn(name=name, command=command)
         self._replicas = 0
         self.decision: readers.TurnDecision | None = None
@@ -66,39 +90,39 @@ class TurnTaker[V: Values]:
         return self.decision.reason if self.decision is not None and self.decision.is_rejected else ""
 
     def observe(self, now: float, *, is_serving: bool) -> None:
-        """Note the state of the `Fallback`. `is_serving` is false after a failed check, and during a stop."""
-        fallback, is_ready = self._fallback, is_serving and self._fallback.is_ready
-        running, wanted = (values.digest if values else "" for values in (fallback.running, fallback.newest))
+        """Note the state of the `Program`. `is_serving` is false after a failed check, and during a stop."""
+        program, is_ready = self._program, is_serving and self._program.is_ready
+        running, wanted = (values.digest if values else "" for values in (program.running, program.newest))
         if wanted != self._observed.wanted:
             self.withdraw()
         self._ready_at = min(self._ready_at, now) if is_ready else math.inf
-        self._has_stopped = self._has_stopped or not fallback.is_ready
-        has_finished = fallback.running is None and fallback.in_use is fallback.newest
+        self._has_stopped = self._has_stopped or not program.is_ready
+        has_finished = program.running is None and program.in_use is program.newest
         if (is_ready or has_finished) and self._has_stopped:
             self._holds_until = -math.inf
         self._observed = readers.Turn(
             name=self._observed.name,
             command=self._observed.command,
-            is_starting=fallback.running is not None and not fallback.is_ready,
+            is_starting=program.running is not None and not program.is_ready,
             running=running,
             wanted=wanted,
-            is_trying=running == wanted and fallback.can_fall_back,
-            is_suspect=fallback.is_undecided,
-            has_rejected=bool(fallback.rejection),
-            is_worse=fallback.experiment.is_rejected,
+            is_trying=running == wanted and program.can_fall_back,
+            is_suspect=program.is_undecided,
+            has_rejected=bool(program.rejection),
+            is_worse=program.is_worse,
         )
 
     def ask(self, now: float, *, is_down: bool) -> readers.TurnDecision:
         """Ask for a turn, or take the one that has been granted. After a grant, the owner must restart the program.
         A program that does not work needs no turn.
         """
-        if is_down or self._fallback.must_leave or not self._fallback.is_ready:
+        if is_down or self._program.must_leave or not self._program.is_ready:
             self.withdraw()
             return readers.TurnDecision(is_granted=True)
         if (decision := self.decision) is None:
             self.decision, self._requested_at = ASKING, now
         elif decision.is_granted:
-            self._holds_until = now + max(readers.TURN_S, _STARTS * self._fallback.ready_timeout_s)
+            self._holds_until = now + max(readers.TURN_S, _STARTS * self._program.ready_timeout_s)
             self.decision, self._has_stopped = None, False
         return decision or ASKING
 

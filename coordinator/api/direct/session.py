@@ -402,7 +402,8 @@ def _to_repeated_call(verb: str, call: base.Call, body: bytes) -> base.Call:
             hint="repeat the request with the same request ID",
         )
     if verb == base.Verb.KV_WATCH and not (poll := msgspec.json.decode(call.body, type=kv.Watch)).revision:
-        first = msgspec.json.decode(body, type=kv.Watched).events[0].item.mod_revision
+        batch = msgspec.json.decode(body, type=kv.Watched)
+        first = min(one[0].item.mod_revision for one in (batch.events, batch.types) if one)
         poll = msgspec.structs.replace(poll, revision=first)
         return msgspec.structs.replace(call, body=msgspec.json.encode(poll))
     return call

@@ -9,11 +9,25 @@ Invariants:
 
 import collections
 
+import msgspec
+
 from tiercast.settings import reports
 from tiercast_cli.keys.render import schedule, snapshot
 
 FAILURES = 2  # in a row, because a check or a reload can fail once for a passing cause
 OUTAGE = "the reload command fails with the previous values too"
+
+
+def describe(folder: snapshot.Folder) -> reports.Status:
+    """Return the report of a program that uses a folder."""
+    return reports.Status(folder.revision, len(folder.values), secrets=folder.secrets)
+
+
+def reject(in_use: reports.Status, folder: snapshot.Folder, reason: str) -> reports.Status:
+    """Add the rejection of a folder to a report."""
+    versions = in_use.secrets.versions if in_use.secrets else None
+    secrets = folder.secrets and msgspec.structs.replace(folder.secrets, versions=versions)
+    return in_use._replace(keys=len(folder.values), rejected=folder.revision, reason=reason, secrets=secrets)
 
 
 class Acknowledgement:
@@ -70,12 +84,12 @@ class Acknowledgement:
         latest, confirmed, reason = self._latest, self._confirmed, self._find_reason()
         if latest is None:
             return
-        in_use = reports.Status(confirmed.revision, len(confirmed.values)) if confirmed else reports.Status()
+        in_use = describe(confirmed) if confirmed else reports.Status()
         if not latest.has_same_keys(confirmed):
-            rejection = in_use._replace(keys=len(latest.values), rejected=latest.revision, reason=reason)
-            self.status = rejection if reason else in_use._replace(postponed=OUTAGE * self._has_outage)
+            waiting = in_use._replace(postponed=OUTAGE * self._has_outage)
+            self.status = reject(in_use, latest, reason) if reason else waiting
         elif reason:
-            self.status = reports.Status(latest.revision, len(latest.values), callback_error=reason)
+            self.status = describe(latest)._replace(callback_error=reason)
         else:  # if a key was added and deleted again, the earlier revision would count as current before the reload
             self.status = reports.Status() if self._is_switching else in_use
 

@@ -1,6 +1,6 @@
 """Implements the functions and names that a template of `kv render` can use. The module is pure."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import Any, Protocol
 
 import jinja2
@@ -8,6 +8,7 @@ import msgspec
 
 from tiercast import errors
 from tiercast.api import findings, service_messages, services
+from tiercast.common import key_names, key_secrets, wording
 from tiercast.connection import api_client
 from tiercast_cli.keys.render import key_index, snapshot
 from tiercast_core.document.compiler import failed_conversions, sandbox, template_values, template_warnings
@@ -26,10 +27,20 @@ _ETCD_HINT = f"keys from etcd keep their leading slash, so add --key-prefix {_ET
 _REQUIRED = sentinel("_REQUIRED")
 
 
+class LackingSecretsError(template_values.HintedError):
+    def __init__(self, entries: Collection[str], hint: str) -> None:
+        names = wording.listing(map(key_secrets.to_secret_name, sorted(entries)))
+        super().__init__(f"the template cannot get these secrets of the folder: {names}", hint)
+
+
 class Reader(Protocol):
     """Gives a template its data. Errors pass through the template unchanged."""
 
-    def read_keys(self, selection: snapshot.Selection) -> snapshot.Values: ...
+    def read_keys(self, selection: snapshot.Selection) -> snapshot.Values:
+        """Return the keys, with the markers that declare secrets."""
+
+    def read_secrets(self, folder: str, entries: Collection[str]) -> snapshot.Values:
+        """Return the values of those declared entries of a folder whose secrets exist."""
 
     def has_keys(self, selection: snapshot.Selection) -> bool:
         """Return whether the caller can read any of the keys. They do not become a part of the snapshot."""
@@ -94,8 +105,12 @@ class _Place(template_values.TemplateObject):
 class Functions:
     """The data of one rendering. A repeated call returns the same object, and therefore costs almost nothing."""
 
-    def __init__(self, reader: Reader, environment: Mapping[str, str], key_prefix: str) -> None:
+    def __init__(
+        self, reader: Reader, environment: Mapping[str, str], key_prefix: str, *, hides_secrets: bool = False
+    ) -> None:
+        """With `hides_secrets`, the template gets a placeholder instead of each secret."""
         self._reader, self._environment, self._key_prefix = reader, environment, key_prefix
+        self._hides_secrets, self.has_secrets = hides_secrets, False
         self._index = key_index.KeyIndex(self._fetch)
         self._results: dict[tuple[str, ...], Any] = {}
         self.empty_prefixes: dict[str, None] = {}
@@ -133,8 +148,41 @@ class Functions:
             raise jinja2.TemplateRuntimeError(f"the keys under {_ACKS} belong to no snapshot of the store")
         return snapshot.Selection(absolute, prefix)
 
-    def _read(self, selection: snapshot.Selection) -> snapshot.Values:
-        values = self._index.read(selection)
+    def _read_entries(self, selection: snapshot.Selection, *, needs_values: bool) -> snapshot.Values:
+        """Return the selected keys, and the entries that `kv apply` has stored as secrets."""
+        found, folder = self._index.read(selection), selection.name.rpartition("/")[0] + "/"
+        values = {key: value for key, value in found.items() if not key_secrets.is_marker(key)}
+        declared = set(key_secrets.list_secrets(found))
+        if selection.name != folder and (selection.prefix or not found):  # the folder's markers are not selected
+            neighbours = self._cached(("secrets", folder), lambda: self._list_secrets(folder))
+            declared.update(filter(selection.contains, neighbours))
+        if not declared or not needs_values:
+            return values | dict.fromkeys(declared, b"")
+        by_folder: dict[str, list[str]] = {}
+        for entry in sorted(declared):
+            top = f"{snapshot.USER_KEYS}{snapshot.top_folder(snapshot.Selection(entry, prefix=False))}/"
+            by_folder.setdefault(max(folder, top, key=len), []).append(entry)
+        secrets = {key: value for own in by_folder.items() for key, value in self._reader.read_secrets(*own).items()}
+        if lacking := declared - secrets.keys():
+            raise LackingSecretsError(lacking, "apply the file again, or set the secret with `tiercast secret put`")
+        self.has_secrets = True
+        _extend_limits(len(secrets), sum(map(len, secrets.values())))
+        return values | (dict.fromkeys(secrets, key_secrets.PLACEHOLDER.encode()) if self._hides_secrets else secrets)
+
+    def _list_secrets(self, folder: str) -> list[str]:
+        """Return the secrets that a folder itself declares. A reader of single keys cannot know of them."""
+        if folder == snapshot.USER_KEYS or not folder.startswith(snapshot.USER_KEYS):
+            return []
+        try:
+            markers = self._index.read(snapshot.Selection(folder + key_names.TYPE_MARKER, prefix=True))
+        except errors.TiercastError as error:
+            if api_client.code_of(error) not in key_index.DENIED:
+                raise
+            return []
+        return key_secrets.list_secrets(markers)
+
+    def _read(self, selection: snapshot.Selection, *, needs_values: bool = True) -> snapshot.Values:
+        values = self._read_entries(selection, needs_values=needs_values)
         sandbox.METER.get().spend(1 + len(values) + sum(map(len, values.values())) // 64)
         if not values and {"*", "?"} & set(selection.name):
             template_warnings.record(
@@ -190,7 +238,8 @@ class Functions:
         selection = self._select(text and text.removesuffix("/") + "/", prefix=True)
 
         def build() -> list[str]:
-            parts = (key.removeprefix(selection.name).partition("/") for key in self._read(selection))
+            keys = self._read(selection, needs_values=False)
+            parts = (key.removeprefix(selection.name).partition("/") for key in keys)
             return sorted({name for name, slash, _rest in parts if name and slash})
 
         return self._cached(("dirs", selection.name), build)

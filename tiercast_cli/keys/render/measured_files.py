@@ -14,7 +14,7 @@ import msgspec
 from tiercast.api import request_metrics
 from tiercast.metrics import experiment, fetching, live_values
 from tiercast.settings import reports
-from tiercast_cli.keys.render import snapshot
+from tiercast_cli.keys.render import acknowledgement, snapshot
 
 _POLL_S = 0.1  # while a reading is in progress
 
@@ -79,7 +79,7 @@ class MeasuredFiles:
         if old is None or new is None or new.has_same_keys(old):
             return status._replace(metrics=msgspec.structs.replace(own.summarize(), is_suspect=False, is_worse=False))
         if own.figures and not status.rejected:
-            status = reports.Status(old.revision, len(old.values), postponed=own.suspicion)
+            status = acknowledgement.describe(old)._replace(postponed=own.suspicion)
             if own.is_rejected:
-                status = status._replace(keys=len(new.values), rejected=new.revision, reason=own.figures)
+                status = acknowledgement.reject(status, new, own.figures)
         return status._replace(metrics=own.summarize())

@@ -3,6 +3,7 @@
 Invariants:
 
 - A reader sees either the old content or the new content, with the same owner, permissions and extended attributes.
+  Only a file with secrets differs: it gives no access to others than its owner and its group.
 - The marker of a pending reload exists before the file is replaced. It need not survive a power cut, after which the
   program reads the file anyway.
 - A file that a descriptor such as /dev/stdout leads to is never replaced.
@@ -57,6 +58,7 @@ class StandardOutput:
     def __init__(self, write: Callable[[bytes], None]) -> None:
         self._write = write
         self._printed: bytes | None = None
+        self.has_secrets = False
 
     @contextlib.contextmanager
     def stage(self, content: bytes) -> Iterator[NewFile | None]:
@@ -75,6 +77,8 @@ class StandardOutput:
     def is_reload_pending(self) -> bool:
         return False
 
+    is_open_to_all = is_reload_pending
+
     def record_reload(self) -> None:
         """Do nothing, because the next process prints the content and reloads in any case."""
 
@@ -86,6 +90,12 @@ class OutputFile:
 
     def __init__(self, path: pathlib.Path) -> None:
         self._path = path.absolute()
+        self.has_secrets = False
+        """Whether any content so far has had secrets."""
+
+    def is_open_to_all(self) -> bool:
+        with self._open_folder() as (folder, name):
+            return (status := folder.status(name)) is not None and bool(status.st_mode & stat.S_IRWXO)
 
     @contextlib.contextmanager
     def _open_folder(self) -> Iterator[tuple[safe_files.Folder, str]]:
@@ -112,7 +122,8 @@ class OutputFile:
         """
         with self._open_folder() as (folder, name), contextlib.ExitStack() as stack:
             old = None if folder.status(name) is None else stack.enter_context(folder.open_file(name))
-            if old is not None and os.fstat(old.fileno()).st_size == len(content) and old.read() == content:
+            is_same = old is not None and os.fstat(old.fileno()).st_size == len(content) and old.read() == content
+            if is_same and not (self.has_secrets and self.is_open_to_all()):
                 yield None
                 return
             if old is not None and _mount_id(old.fileno()) != _mount_id(folder.descriptor):
@@ -120,7 +131,7 @@ class OutputFile:
             temporary = f".{name}.{os.getpid()}.new"
             folder.remove(temporary)
             stack.callback(folder.remove, temporary)
-            _write_like(folder, temporary, content, old)
+            _write_like(folder, temporary, content, old, has_secrets=self.has_secrets)
 
             def install(needs_reload: bool) -> None:
                 if needs_reload and folder.status(_marker(name)) is None:
@@ -163,18 +174,21 @@ def _mount_id(descriptor: int) -> list[str]:
     return [line for line in lines if line.startswith("mnt_id:")]
 
 
-def _write_like(folder: safe_files.Folder, name: str, content: bytes, old: BinaryIO | None) -> None:
-    """Create a file that the same users can access as `old`. Without `old`, the umask decides."""
-    descriptor = os.open(name, _CREATE, 0o666 if old is None else 0o600, dir_fd=folder.descriptor)
+def _write_like(
+    folder: safe_files.Folder, name: str, content: bytes, old: BinaryIO | None, *, has_secrets: bool
+) -> None:
+    """Create a file that the same users can access as `old`. Without `old`, the umask decides, or the secrets do."""
+    descriptor = os.open(name, _CREATE, 0o666 if old is None and not has_secrets else 0o600, dir_fd=folder.descriptor)
     with os.fdopen(descriptor, "wb") as file:
         file.write(content)
         file.flush()
         if old is not None:
-            _copy_access(old.fileno(), file.fileno())
+            _copy_access(old.fileno(), file.fileno(), stat.S_IRWXO * has_secrets)
         os.fsync(file.fileno())
 
 
-def _copy_access(old: int, new: int) -> None:
+def _copy_access(old: int, new: int, denied: int) -> None:
+    """Copy the owner, the attributes and the mode, without the permissions in `denied`."""
     status, created = os.fstat(old), os.fstat(new)
     if (status.st_uid, status.st_gid) != (created.st_uid, created.st_gid):
         try:
@@ -186,9 +200,15 @@ def _copy_access(old: int, new: int) -> None:
     if _ACL in _list_attributes(new):  # inherited from the directory
         os.removexattr(new, _ACL)
     for attribute in _list_attributes(old):
-        os.setxattr(new, attribute, os.getxattr(old, attribute))
+        value = os.getxattr(old, attribute)
+        os.setxattr(new, attribute, _deny_others(value) if denied and attribute == _ACL else value)
     # A hard link to another user's program must not produce a second program with that user's rights.
-    os.fchmod(new, stat.S_IMODE(status.st_mode) & ~(stat.S_ISUID | stat.S_ISGID))
+    os.fchmod(new, stat.S_IMODE(status.st_mode) & ~(stat.S_ISUID | stat.S_ISGID | denied))
+
+
+def _deny_others(acl: bytes) -> bytes:
+    """Clear the permissions in the last entry of an access control list, which Linux requires to be that of others."""
+    return acl[:-6] + bytes(2) + acl[-4:]
 
 
 def _list_attributes(descriptor: int) -> list[str]:

@@ -4,6 +4,7 @@ Invariants:
 
 - No file is replaced before all templates have been rendered from one snapshot and all checks have passed.
 - Neither command runs in a shell, and neither receives a key or a value, except through a file.
+- After a failed reload, a watch leaves the files that the program has last loaded, unless it fails with those too.
 """
 
 import contextlib
@@ -92,6 +93,7 @@ class Renderer:
         self._loaded_texts: list[str] = []
         """Their content when the program was last known to have loaded them."""
         self._may_have_old_files = False
+        """Whether the files may have `_loaded_texts` instead of `_texts`."""
         self._has_replaced = self._was_reload_pending = False
         _check_paths(options.pairs)
         for pair, output in self._outputs:
@@ -135,18 +137,25 @@ class Renderer:
                     if outcome is schedule.Outcome.REPLACED:
                         continue  # the reload comes before any further change
                 elif step is schedule.Step.RELOAD:
-                    succeeded = bool(self._attempt(step, self._reload))
-                    is_outage = not succeeded and answers.is_undecided and self._fails_with_loaded_texts()
-                    plan.on_reloaded(now(), succeeded=succeeded)
-                    answers.on_reloaded(self._blame_keys(step), succeeded=succeeded, is_outage=is_outage)
+                    self._reload_or_go_back(plan, answers)
                 if not plan.is_reload_pending:
                     self._loaded_texts = self._texts
                 self._follow_metrics(plan, step)
-                answers.update()
+                if answers.update():  # the change may have gone back since its keys were read
+                    self._source.discard_snapshot()
+                    plan.on_change(now())
                 self._report_problem(self._describe_problem())
                 wait_s = min(max(0.0, plan.due_at - now()), self._measured.wait_s if self._measured else math.inf)
-                if self._source.wait_for_change(None if wait_s == math.inf else wait_s):
+                if self._source.wait_for_change(wait_s):
                     plan.on_change(now())
+
+    def _reload_or_go_back(self, plan: schedule.Schedule, answers: folder_reports.FolderReports) -> None:
+        step = schedule.Step.RELOAD
+        succeeded, is_undecided = bool(self._attempt(step, self._reload)), answers.is_undecided
+        is_outage = not succeeded and self._fails_with_loaded_texts(keeps_them=answers.has_rejected)
+        answers.on_reloaded(self._blame_keys(step), succeeded=succeeded, is_outage=is_outage and is_undecided)
+        is_rejected = answers.has_rejected and self._may_have_old_files and not is_outage
+        plan.on_reloaded(self._console.clock.monotonic(), succeeded=succeeded, is_rejected=is_rejected)
 
     def _follow_metrics(self, plan: schedule.Schedule, step: schedule.Step | None) -> None:
         if self._measured is None:
@@ -167,8 +176,10 @@ class Renderer:
             answers.update()
         return answers
 
-    def _fails_with_loaded_texts(self) -> bool:
-        """After a failed reload, try the files that the program has last loaded, and then put the new ones back."""
+    def _fails_with_loaded_texts(self, *, keeps_them: bool) -> bool:
+        """After a failed reload, return to the files that the program has last loaded. If the reload fails with those
+        too, the daemon is probably stopped, and gets the new files for its next start, unless the caller `keeps_them`.
+        """
         has_stream = any(output_file.is_standard_output(pair.file) for pair in self._options.pairs)
         if has_stream or self._loaded_texts in ([], self._texts) or not self._blame_keys(schedule.Step.RELOAD):
             return False
@@ -176,8 +187,11 @@ class Renderer:
         with contextlib.suppress(errors.TiercastError):  # the next reload reports the error
             self._restore(self._loaded_texts)
             has_failed = bool(self._run(self._options.command, None))
-            self._restore(self._texts)
-            self._may_have_old_files = False
+            if has_failed and not keeps_them:
+                self._restore(self._texts)
+                self._may_have_old_files = False
+            else:
+                self._console.message(f"put back the earlier content of {self._list_files()}")
         return has_failed
 
     def _restore(self, texts: Sequence[str]) -> None:
@@ -231,9 +245,15 @@ class Renderer:
         if error.hint:
             self._console.message(f"  hint: {wording.escape_line_breaks(error.hint)}")
 
+    def _list_files(self) -> str:
+        return wording.listing(map(_name_of, self._options.pairs))
+
     def _describe_as_current(self) -> str:
-        files = [_name_of(pair) for pair in self._options.pairs]
-        return f"{wording.listing(files)} {'are' if files[1:] else 'is'} up to date"
+        return f"{self._list_files()} {'are' if self._options.pairs[1:] else 'is'} up to date"
+
+    @property
+    def _has_secrets(self) -> bool:
+        return any(output.has_secrets for _, output in self._outputs)
 
     def _render(self) -> list[template.Rendered]:
         self._folders = {}
@@ -241,24 +261,29 @@ class Renderer:
 
         def render_all() -> list[template.Rendered]:
             self._source.begin_rendering()
-            environment, prefix, named = self._console.environment, self._options.key_prefix, self._options.folder
-            self._folders = {named: self._source.read_folder(named)} if named else {}
-            try:
-                results = [template.render(name, text, self._source, environment, prefix) for name, text in texts]
-            except template.TemplateError:  # the keys may be its cause
-                self._read_used_folders()
-                raise
-            self._read_used_folders()
-            return results
+            environment, prefix = self._console.environment, self._options.key_prefix
+            while True:
+                try:
+                    results = [template.render(name, text, self._source, environment, prefix) for name, text in texts]
+                except template.TemplateError:  # the keys may be its cause
+                    if not self._must_hold_back():
+                        raise
+                else:
+                    if not self._must_hold_back():
+                        return results
 
         for _ in range(_ATTEMPTS - 1):
             with contextlib.suppress(sources.SnapshotExpiredError):
                 return render_all()
         return render_all()
 
-    def _read_used_folders(self) -> None:
-        if self._reports and not self._options.folder:
-            self._folders = self._source.read_used_folders()
+    def _must_hold_back(self) -> bool:
+        """Read the acknowledged folders, and return whether the rendering has seen keys that must await a turn."""
+        if self._reports is None:
+            return False
+        named = self._options.folder
+        self._folders = {named: self._source.read_folder(named)} if named else self._source.read_used_folders()
+        return self._reports.hold_back(self._folders)
 
     def _handle_warnings(self, results: Sequence[template.Rendered]) -> None:
         warnings = tuple(dict.fromkeys(warning for result in results for warning in result.warnings))
@@ -292,6 +317,9 @@ class Renderer:
         texts = [result.text for result in results]
         if self._measured is not None:
             texts = self._measured.choose(measured_files.Rendering(self._folders, texts))
+        if self._may_have_old_files and texts == self._texts:  # the next attempt to reload brings them back
+            return schedule.Outcome.UNCHANGED
+        self._protect_secrets(results)
         with contextlib.ExitStack() as stack:
             staged = []
             for (pair, output), text in zip(self._outputs, texts, strict=True):
@@ -306,9 +334,19 @@ class Renderer:
                 self._has_replaced = True  # the reload is still due if the next file cannot be replaced now
                 if not output_file.is_standard_output(pair.file):
                     self._console.message(f"updated {pair.file}")
-        self._texts = texts
-        has_replaced, self._has_replaced = self._has_replaced, False
+        self._texts, has_replaced = texts, self._has_replaced or self._may_have_old_files
+        self._has_replaced = self._may_have_old_files = False
         return schedule.Outcome.REPLACED if has_replaced else schedule.Outcome.UNCHANGED
+
+    def _protect_secrets(self, results: Sequence[template.Rendered]) -> None:
+        for (pair, output), result in zip(self._outputs, results, strict=True):
+            if result.has_secrets and not output.has_secrets:
+                with _converting_errors(pair):
+                    if output.is_open_to_all():
+                        self._console.message(
+                            f"note: {pair.file} gets secrets, so only its owner and group keep access"
+                        )
+                output.has_secrets = True
 
     def _check(self, pair: Pair, new_file: pathlib.Path) -> None:
         if not pair.check:
@@ -319,6 +357,8 @@ class Renderer:
             if failure := self._run(arguments, output):
                 output.seek(max(0, os.fstat(output.fileno()).st_size - _OUTPUT_BYTES))
                 text = textwrap.indent(output.read().decode(errors="replace").rstrip(), "  ")
+                if text and self._has_secrets:
+                    text = "  (the output is not shown, as it could quote a secret)"
                 raise CommandError(
                     f"{_name_of(pair)} was not replaced, because the check {failure}{text and f':{chr(10)}{text}'}",
                     summary=f"the check of {pair.file.name} {failure}",

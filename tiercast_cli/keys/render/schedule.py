@@ -51,7 +51,7 @@ class Schedule:
         self._render_at, self._reload_at = now, now if is_reload_pending else math.inf
         self._first_change_at: float | None = None
         self._burst_until = -math.inf
-        self._render_failures = self._reload_failures = 0
+        self._render_failures = self._reload_failures = self._rejections = 0
 
     @property
     def due_at(self) -> float:
@@ -89,10 +89,14 @@ class Schedule:
         if outcome is not Outcome.UNCHANGED:
             self._burst_until = now + QUIET_S
 
-    def on_reloaded(self, now: float, *, succeeded: bool) -> None:
+    def on_reloaded(self, now: float, *, succeeded: bool, is_rejected: bool = False) -> None:
+        """`is_rejected` says that the program runs with its earlier files, so that each retry would disturb it."""
         self._burst_until = now + QUIET_S
         if succeeded:
-            self._reload_at, self._reload_failures = math.inf, 0
+            self._reload_at, self._reload_failures, self._rejections = math.inf, 0, 0
+        elif is_rejected:
+            self._reload_at = now + backoff.retry_rejected_s(self._rejections)
+            self._reload_failures, self._rejections = 0, self._rejections + 1
         else:
             self._reload_at = now + backoff.delay_s(self._reload_failures, _FIRST_RETRY_S, _LAST_RETRY_S)
             self._reload_failures += 1

@@ -9,6 +9,8 @@ ends with `SnapshotExpiredError`, and starts again.
 import abc
 import contextlib
 import functools
+import itertools
+import math
 import queue
 import threading
 import time
@@ -24,11 +26,13 @@ from tiercast.connection.portable import runtimes
 from tiercast.settings import base_reads
 from tiercast_cli.console import fleet, session
 from tiercast_cli.keys import kv_published, kv_requests
-from tiercast_cli.keys.render import key_index, snapshot
+from tiercast_cli.keys.render import functions, key_index, secret_values, snapshot
 from tiercast_cli.keys.settings import site_text
 from tiercast_core.document import selection as selectors
 lazy from tiercast import transport, watches
 lazy from tiercast.settings import reports
+lazy from tiercast_cli.keys.render import reload_turns
+lazy from tiercast_cli.keys.settings import program_turns
 
 _IDLE_S = 5.0  # how soon a silent stream notices that it has been stopped
 _LISTED_KEYS = 1000
@@ -51,7 +55,7 @@ class _Watch:
         self,
         target: Target,
         follow: Callable[[OnOutage], Iterator[Update]],
-        inbox: queue.SimpleQueue[_Message],
+        inbox: queue.SimpleQueue[_Message | None],
     ) -> None:
         self.target, self.is_stopped = target, False
         self._follow, self._inbox = follow, inbox
@@ -77,6 +81,17 @@ class _Message(msgspec.Struct, frozen=True):
     update: Update | Exception
 
 
+class _Wakeup(threading.Event):
+    """Ends the main thread's wait for messages when it is set."""
+
+    def __init__(self, inbox: queue.SimpleQueue[_Message | None]) -> None:
+        super().__init__()
+        self._inbox = inbox
+
+    def set(self) -> None:
+        self._inbox.put(None)
+
+
 class Source(abc.ABC):
     """A `functions.Reader` that remembers what the last rendering has read, and reports when any of that changes."""
 
@@ -85,26 +100,47 @@ class Source(abc.ABC):
         self._snapshot = snapshot.Snapshot()
         self._services: dict[str, services.ServiceList] = {}
         self._selections: set[snapshot.Selection] = set()
+        self._template_selections: set[snapshot.Selection] = set()
+        """Those of `_selections` that are not only read for a report."""
+        self.held: dict[str, list[snapshot.Staged]] = {}
+        """The staged changes that this rendering does not see, by folder."""
         self._sites: set[str] = set()
         self._unreadable: set[str] = set()
         self._watches: dict[Target, _Watch] = {}
         self._outages: dict[Target, str] = {}
-        self._inbox: queue.SimpleQueue[_Message] = queue.SimpleQueue()
+        self._inbox: queue.SimpleQueue[_Message | None] = queue.SimpleQueue()
+        self.wakeup: threading.Event = _Wakeup(self._inbox)
 
     def begin_rendering(self) -> None:
-        self._selections, self._sites = set(), set()
+        self._selections, self._template_selections, self._sites, self.held = set(), set(), set(), {}
 
     def read_keys(self, selection: snapshot.Selection) -> snapshot.Values:
+        values = self._read_and_watch(selection)
+        self._template_selections.add(selection)
+        return values
+
+    def _read_and_watch(self, selection: snapshot.Selection) -> snapshot.Values:
         if selection not in self._snapshot.values:
             values = self._fetch_keys(selection)
             self._snapshot.values[selection] = values
         self._selections.add(selection)
-        return self._snapshot.values[selection]
+        held = itertools.chain.from_iterable(self.held.values())
+        return snapshot.undo(held, selection, self._snapshot.values[selection])
 
     def read_folder(self, name: str) -> snapshot.Folder:
         """Read a whole folder of settings, and watch it like the template's own keys."""
-        values = self.read_keys(snapshot.Selection(name, prefix=True))
-        return self._snapshot.to_folder(values)
+        folder = self._snapshot.to_folder(self._read_and_watch(snapshot.Selection(name, prefix=True)))
+        revision = min((one.revision - 1 for one in self.held.get(name, ())), default=folder.revision)
+        return msgspec.structs.replace(folder, revision=revision)
+
+    def find_staged(self, folder: str) -> list[snapshot.Staged]:  # noqa: ARG002 a server's copy has no such marks
+        """Return the running staged changes of a folder that have changed what this rendering has read."""
+        return []
+
+    def discard_snapshot(self) -> None:
+        """Make the next rendering read the current keys."""
+        self._snapshot = snapshot.Snapshot()
+        self.stop_watches([target for target in self._watches if not isinstance(target, str)])
 
     def read_used_folders(self) -> dict[str, snapshot.Folder]:
         """Read the folders of the keys that this rendering has read, unless only a part of one is readable."""
@@ -184,14 +220,14 @@ class Source(abc.ABC):
         for target in list(self._watches if targets is None else targets):
             self._watches.pop(target).is_stopped = True
 
-    def wait_for_change(self, timeout_s: float | None) -> bool:
+    def wait_for_change(self, timeout_s: float) -> bool:
         """Wait for updates, and return whether the template must be rendered again."""
         try:
-            messages = [self._inbox.get(timeout=timeout_s)]
+            messages = [self._inbox.get(timeout=None if timeout_s == math.inf else timeout_s)]
         except queue.Empty:
             return False
         messages += (self._inbox.get() for _ in range(self._inbox.qsize()))
-        changes = [self._accept(one.watch.target, one.update) for one in messages if not one.watch.is_stopped]
+        changes = [self._accept(one.watch.target, one.update) for one in messages if one and not one.watch.is_stopped]
         return any(changes)
 
     def _accept(self, target: Target, update: Update | Exception) -> bool:
@@ -207,7 +243,8 @@ class Source(abc.ABC):
             return previous != update
         assert isinstance(target, snapshot.Selection)
         self._accept_keys(target, update)
-        return update.reset or snapshot.affects(update.events, self._selections)
+        keys = (event.item.name for event in (*update.events, *(update.types or ())))
+        return update.reset or snapshot.affects(keys, self._selections)
 
     def _accept_error(self, target: Target, error: errors.TiercastError) -> bool:
         if error.message not in self._outages.values():
@@ -216,8 +253,11 @@ class Source(abc.ABC):
         return False
 
     @abc.abstractmethod
-    def prepare_reports(self, reader: str) -> reports.Send:
-        """Return the function that delivers acknowledgements to the origin of the keys."""
+    def prepare_reports(self, reader: str, replica_set: str) -> reports.Send | program_turns.Turns[reload_turns.Change]:
+        """Return what delivers acknowledgements to the origin of the keys."""
+
+    @abc.abstractmethod
+    def read_secrets(self, folder: str, entries: Collection[str]) -> snapshot.Values: ...
 
     @abc.abstractmethod
     def look_up_service(self, name: str) -> service_messages.NameLookup: ...
@@ -262,6 +302,41 @@ class Coordinator(Source):
         self._api: transport.Transport | None = None
         self._denied: set[snapshot.Selection] = set()
         self._has_named_base = wants_base
+        self._secrets = secret_values.SecretValues(self._client.call)
+        self._writes: dict[str, dict[int, snapshot.Staged]] = {}
+        """The staged changes that `find_staged` has last found in each folder, by revision."""
+
+    def begin_rendering(self) -> None:
+        super().begin_rendering()
+        self._secrets.begin_rendering()
+
+    def read_secrets(self, folder: str, entries: Collection[str]) -> snapshot.Values:
+        return self._secrets.read(folder, entries)
+
+    def read_folder(self, name: str) -> snapshot.Folder:
+        return msgspec.structs.replace(super().read_folder(name), secrets=self._secrets.describe(name))
+
+    def wait_for_change(self, timeout_s: float) -> bool:
+        if super().wait_for_change(min(timeout_s, self._secrets.wait_s)):
+            return True
+        return not self._secrets.wait_s and self._secrets.have_changed()
+
+    def find_staged(self, folder: str) -> list[snapshot.Staged]:
+        known, revisions = self._writes.get(folder, {}), self._snapshot.staged[snapshot.Selection(folder, prefix=True)]
+        found = self._writes[folder] = {one: known.get(one) or self._read_write(folder, one) for one in revisions}
+        return [one for one in found.values() if snapshot.affects(one.earlier, self._template_selections)]
+
+    def _read_write(self, folder: str, revision: int) -> snapshot.Staged:
+        """If the store has forgotten the earlier keys, nothing can be held back."""
+        query = {"key": folder, "prefix": True}
+        try:
+            pages = [key_requests.read_all_blocking(self._client, query, one) for one in (revision - 1, revision)]
+        except errors.TiercastError as error:
+            if api_client.code_of(error) != errors.ConflictError.code:
+                raise
+            return snapshot.Staged(revision, {})
+        before, after = (snapshot.Snapshot().take(page.items, page.types or ()) for page in pages)
+        return snapshot.Staged.between(revision, before, after)
 
     def _fetch_keys(self, selection: snapshot.Selection) -> snapshot.Values:
         query = {"key": selection.name, "prefix": selection.prefix}
@@ -270,7 +345,7 @@ class Coordinator(Source):
         except errors.TiercastError as error:
             if api_client.code_of(error) != errors.ConflictError.code:
                 raise
-            self._discard_snapshot()
+            self.discard_snapshot()
             raise SnapshotExpiredError from error
         if pages[0].overriding_sites and not self._wants_base:
             self._check_base(selection)
@@ -278,7 +353,9 @@ class Coordinator(Source):
             self._has_named_base = True
             self._console.message(site_text.describe_use(pages[0].overriding_sites, selection.name))
         self._snapshot.revision = self._snapshot.revision or pages[0].revision
-        return self._snapshot.take(item for page in pages for item in page.items)
+        self._snapshot.staged[selection] = pages[0].staged or ()
+        types = (item for page in pages for item in page.types or ())
+        return self._snapshot.take((item for page in pages for item in page.items), types)
 
     def _check_base(self, selection: snapshot.Selection) -> None:
         async def send(ask: api_client.Ask) -> api_client.Answer:
@@ -301,10 +378,6 @@ class Coordinator(Source):
         unknown = fleet.unknown_name_errors(self._client, selectors.Selector(site=sites))
         return [(error.message, error.hint) for error in unknown]
 
-    def _discard_snapshot(self) -> None:
-        self._snapshot = snapshot.Snapshot()
-        self.stop_watches([target for target in self._watches if not isinstance(target, str)])
-
     def _fetch_services(self, site: str) -> services.ServiceList:
         return service_requests.fetch_blocking(self._client, site=site)
 
@@ -315,9 +388,8 @@ class Coordinator(Source):
         self._api = self._api or transport.create(self._console.system(), 0.0)
         return self._api
 
-    def prepare_reports(self, reader: str) -> reports.Send:  # noqa: ARG002 only a role needs the name
-
-        return functools.partial(reports.send_ack, self._connect())
+    def prepare_reports(self, reader: str, replica_set: str) -> program_turns.Turns[reload_turns.Change]:  # noqa: ARG002 only a role needs the name
+        return program_turns.Turns(self._console, self._connect(), replica_set, ())
 
     def _prepare_key_watch(self, watch: snapshot.Selection) -> Callable[[OnOutage], Iterator[Update]]:
         api, revision = self._connect(), self._snapshot.revision
@@ -330,7 +402,7 @@ class Coordinator(Source):
                 while True:
                     if changes := runtimes.run(stream.advance(api, _IDLE_S)):
                         revision = changes.revision
-                        yield kv.Watched(revision=revision, events=changes.events, reset=changes.reset)
+                        yield kv.Watched(**msgspec.structs.asdict(changes))
 
         return follow
 
@@ -339,9 +411,10 @@ class Coordinator(Source):
 
     def _accept_keys(self, watch: snapshot.Selection, changes: kv.Watched | kv.LocalChanges) -> None:
         if changes.reset:
-            self._discard_snapshot()
+            self.discard_snapshot()
         else:
-            self._snapshot.advance(watch, changes.events, changes.revision)
+            assert isinstance(changes, kv.Watched)
+            self._snapshot.advance(watch, changes)
 
     def _accept_error(self, target: Target, error: errors.TiercastError) -> bool:
         is_denied = api_client.code_of(error) == errors.NotAllowedError.code
@@ -383,18 +456,25 @@ class Local(Source):
             # A server keeps no history. One read of all keys is consistent, however quickly they change.
             whole = local_socket.read_published_keys(self._socket, "", prefix=True)
             self._snapshot = snapshot.Snapshot(whole.revision)
-            self._whole_copy = self._snapshot.take(whole.items)
+            self._whole_copy = self._snapshot.take(whole.items, whole.types or ())
             raise SnapshotExpiredError
         self._snapshot.revision = keys.revision
-        return self._snapshot.take(keys.items)
+        return self._snapshot.take(keys.items, keys.types or ())
 
     def read_folder(self, name: str) -> snapshot.Folder:
         # The agent serves a prefix of which any part is published, but this key only if all of the folder is.
         local_socket.read_published_keys(self._socket, name, prefix=False)
         return super().read_folder(name)
 
-    def prepare_reports(self, reader: str) -> reports.Send:
+    def prepare_reports(self, reader: str, replica_set: str) -> reports.Send:  # noqa: ARG002 an agent has no such turns
         return reports.AgentReports(self._socket, reader, None).send
+
+    def read_secrets(self, folder: str, entries: Collection[str]) -> snapshot.Values:  # noqa: ARG002 as in `Coordinator`
+        raise functions.LackingSecretsError(
+            entries,
+            "a server's copy of the keys has no secrets; omit --local, or let a role pass them to env(), and read the "
+            "other keys by name",
+        )
 
     def _sample_keys(self, selection: snapshot.Selection, after: str = "", count: int = 1) -> Collection[kv.Item]:  # noqa: ARG002 the agent sends all keys
         return local_socket.read_published_keys(self._socket, selection.name, prefix=selection.prefix).items

@@ -4,6 +4,7 @@ Invariants:
 
 - The text of a key is only data. It is neither rendered again nor searched for placeholders.
 - An error or a warning is one line, whatever the names and values of the keys contain.
+- An error or a warning is shown only if it would be the same without the values of secrets.
 """
 
 import contextvars
@@ -27,11 +28,17 @@ class TemplateError(errors.TiercastError):
 
     code = "invalid"
 
+    def __init__(self, message: str, *, hint: str = "", place: str = "") -> None:
+        super().__init__(message, hint=hint)
+        self.place = place
+        """The template and its line."""
+
 
 class Rendered(msgspec.Struct, frozen=True):
     text: str
     warnings: tuple[str, ...]
     empty_prefixes: tuple[str, ...] = ()
+    has_secrets: bool = False
 
 
 def render(
@@ -44,7 +51,33 @@ def render(
     """Render the template `text` from the file `name`. The absolute `key_prefix` precedes relative names. Raises
     `TemplateError`.
     """
-    data = functions.Functions(reader, environment or {}, key_prefix)
+    create_data = functools.partial(functions.Functions, reader, environment or {}, key_prefix)
+    result = _attempt(name, text, data := create_data())
+    if data.has_secrets and (isinstance(result, TemplateError) or result.warnings or result.empty_prefixes):
+        result = _hide_secrets(name, result, _attempt(name, text, create_data(hides_secrets=True)))
+    if isinstance(result, TemplateError):
+        raise result
+    return result
+
+
+def _hide_secrets(
+    name: str, real: Rendered | TemplateError, hidden: Rendered | TemplateError
+) -> Rendered | TemplateError:
+    """Keep only the messages that a rendering with placeholders has too, because a filter can disguise a secret."""
+    if isinstance(real, TemplateError):
+        if isinstance(hidden, TemplateError) and (hidden.message, hidden.hint) == (real.message, real.hint):
+            return real
+        return TemplateError(f"{real.place}: the template has an error that is not shown, as it could quote a secret")
+    safe = set() if isinstance(hidden, TemplateError) else {*hidden.warnings, *hidden.empty_prefixes}
+    other = wording.escape_line_breaks(f"{name} has a warning that is not shown, as it could quote a secret")
+    return msgspec.structs.replace(
+        real,
+        warnings=tuple(one if one in safe else other for one in real.warnings),
+        empty_prefixes=tuple(one for one in real.empty_prefixes if one in safe),
+    )
+
+
+def _attempt(name: str, text: str, data: functions.Functions) -> Rendered | TemplateError:
     rendering = template_warnings.Rendering(rejects_wrong_numbers=True)
     try:
         result = contextvars.copy_context().run(_render, name, text, data.names(), rendering)
@@ -53,9 +86,9 @@ def render(
         if isinstance(error, TypeError):
             reason += rendering.cause_of_none
         line = template_errors.find_line(error)
-        message = f"{name}{f', line {line}' if line else ''}: {reason}"
-        raise TemplateError(wording.escape_line_breaks(message), hint=hint) from None
-    return msgspec.structs.replace(result, empty_prefixes=tuple(data.empty_prefixes))
+        place = wording.escape_line_breaks(f"{name}{f', line {line}' if line else ''}")
+        return TemplateError(f"{place}: {wording.escape_line_breaks(reason)}", hint=hint, place=place)
+    return msgspec.structs.replace(result, empty_prefixes=tuple(data.empty_prefixes), has_secrets=data.has_secrets)
 
 
 def _explain(error: Exception) -> tuple[str, str]:

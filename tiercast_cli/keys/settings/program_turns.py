@@ -1,4 +1,4 @@
-"""Connects the turns of `kv exec --restart` to the reports, which another thread sends to the coordinator."""
+"""Connects the turns of `kv exec` and `kv render` to the reports, which another thread sends to the coordinator."""
 
 import hashlib
 import itertools
@@ -15,7 +15,7 @@ from tiercast.api import readers
 from tiercast.common import limits, wording
 from tiercast.settings import reports
 from tiercast_cli.console import session
-from tiercast_core.settings import settings_fallback, settings_turns
+from tiercast_core.settings import settings_turns
 
 _INTERPRETER = re.compile(r"(python|pypy|java|node|deno|bun|ruby|perl|php|dotnet|bash|dash|sh)[\d.]*")
 _SCRIPT = re.compile(r"\S+\.(py|pyz|jar|war|[cm]?[jt]s|rb|pl|php|dll|sh)")
@@ -54,6 +54,7 @@ class Turns[V: settings_turns.Values]:
         self._wakeup = threading.Event()
         self._summary: object = None
         self._announced = ""
+        self.waiting_text = "waiting for a turn to restart with new settings"
 
     @property
     def postponed(self) -> str:
@@ -67,13 +68,13 @@ class Turns[V: settings_turns.Values]:
 
     def attach(
         self,
-        fallback: settings_fallback.Fallback[V],
+        program: settings_turns.Program[V],
         reporter: reports.Reporter,
         wakeup: threading.Event,
     ) -> None:
         """`wakeup` is set when a turn has been granted."""
         reporter.needs_response, self._wakeup = True, wakeup
-        self._taker, self._reporter = settings_turns.TurnTaker(fallback, self.name, self._command), reporter
+        self._taker, self._reporter = settings_turns.TurnTaker(program, self.name, self._command), reporter
 
     def observe(self, *, is_serving: bool, is_due: bool = False, is_down: bool = False) -> bool:
         """Report any change, ask for a turn if a restart `is_due`, and return whether that restart must begin now."""
@@ -98,7 +99,7 @@ class Turns[V: settings_turns.Values]:
         elif decision is settings_turns.ASKING:  # a single replica never waits longer
             return
         else:
-            text = decision.reason and "waiting for a turn to restart with new settings"
+            text = decision.reason and self.waiting_text
         if text and text != self._announced:
             self._console.message(wording.escape_line_breaks(text))
         self._announced = text

@@ -6,18 +6,22 @@ import pathlib
 import re
 import signal
 import stat
+import struct
 
 import pytest
 
 from tests.support import manual, source_documents, terminal
 from tiercast import errors
-from tiercast.api import base, kv, services
+from tiercast.api import base, kv, secrets, services
+from tiercast.common import key_secrets
 from tiercast.connection import local_socket
-from tiercast_cli.keys.render import renderer, similar_prefix, snapshot, template
+from tiercast_cli.keys.render import output_file, renderer, similar_prefix, snapshot, template
 from tiercast_core.document import planned_services, render_check
 from tiercast_core.document.compiler import sandbox
 
 Verb = base.Verb
+SECRETS = {"/kv/app/db/password": b"hunter2"}
+(MARKER,) = key_secrets.to_markers(dict.fromkeys(SECRETS, f"s{key_secrets.SECRET}"))
 
 
 class Data:
@@ -40,6 +44,9 @@ class Data:
         if not selection.name.startswith(self.published) and not selection.contains(self.published):
             raise errors.UsageError(f"{selection.name} is not published")
         return {key: value for key, value in self.keys.items() if selection.contains(key)}
+
+    def read_secrets(self, folder, entries):
+        return {key: value for key, value in SECRETS.items() if key in entries and key.startswith(folder)}
 
     def has_keys(self, selection):
         return any(map(selection.contains, self.keys))
@@ -84,6 +91,57 @@ def cli(tmp_path, monkeypatch):
 )
 def test_a_template_reads_keys(text, expected):
     assert render(text, a=b"1", empty=b"", p2=b"x", p1=b"y").text == expected
+
+
+@pytest.mark.parametrize(
+    ("expression", "expected", "has_secrets"),
+    [
+        ("keys('app/') | tojson", '{"db/password": "hunter2", "port": "80"}', True),
+        ("keys('app').values() | join", "hunter280", True),
+        ("keys('app/db/pass').word", "hunter2", True),
+        ("key('app/db/password', '')", "hunter2", True),
+        ("dirs('app') | join ~ key('app/port') ~ key('app/db/user', '')", "db80", False),
+    ],
+)
+def test_a_template_gets_the_secrets_that_the_folder_declares(expression, expected, has_secrets):
+    result = template.render("t.j2", f"{{{{ {expression} }}}}", Data({MARKER: b"", "/kv/app/port": b"80"}))
+    assert (result.text.replace(" ", ""), result.has_secrets) == (expected.replace(" ", ""), has_secrets)
+
+
+@pytest.mark.parametrize("expression", ["x | int", "x | upper | int > 0", "key(x)", "keys(x) | length", "env(x[1:])"])
+def test_no_message_quotes_a_secret(expression):
+    try:
+        text = f"{{% set x = key('app/db/password') %}}{{{{ {expression} }}}}"
+        result = template.render("t.j2", text, Data({MARKER: b""}))
+        messages = (*result.warnings, *result.empty_prefixes)
+    except template.TemplateError as error:
+        messages = error.message, error.hint
+    assert "unter" not in " ".join(messages).lower()
+
+
+@pytest.mark.parametrize("options", [(), ("--local",)])
+def test_a_secret_that_the_template_cannot_get_keeps_the_old_file(cli, monkeypatch, options):
+    types = (kv.Item(key=MARKER),)
+    cli.system.answers[Verb.KV_GET] = kv.Ranged(revision=7, items=(), types=types)
+    cli.system.answers[Verb.REVEAL_FOLDER] = secrets.Folder(state="1", values=())
+    local = kv.LocalKeys(generation=1, revision=7, age_s=0, types=types)
+    monkeypatch.setattr(local_socket, "read_published_keys", lambda *_, **__: local)
+    (cli.folder / "t.j2").write_text("{{ keys('app/') }}")
+    done = cli.render(*options)
+    assert (done.exit, "app/db/password" in done.stderr, cli.file.read_text()) == (3, True, "old")
+
+
+def test_an_unchanged_file_with_secrets_is_closed_to_others_despite_its_access_control_list(tmp_path):
+    entries = ((1, 6, -1), (2, 4, 1234), (4, 4, -1), (16, 4, -1), (32, 4, -1))  # owner, a user, group, mask, others
+    (file := tmp_path / "out").write_text("hunter2")
+    file.chmod(0o644)
+    with contextlib.suppress(OSError):  # not every file system has such lists
+        acl = struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *one) for one in entries)
+        os.setxattr(file, "system.posix_acl_access", acl)
+    (output := output_file.OutputFile(file)).has_secrets = True
+    with output.stage(b"hunter2") as new:
+        new.install(False)
+    assert stat.S_IMODE(file.stat().st_mode) == 0o640
 
 
 def test_a_template_gets_only_the_ready_instances_of_a_template():

@@ -116,7 +116,7 @@ def test_the_folder_omits_locks_that_were_read_or_have_arrived_later():
     keys, selection = snapshot.Snapshot(1), snapshot.Selection("/kv/web/", prefix=True)
     first, second = (kv.Item(key=f"/kv/web/lock/{n:x}", value="", lease=n, mod_revision=n) for n in (1, 26))
     keys.values[selection] = keys.take([kv.Item(key="/kv/web/port", value="80", lease=1), first])
-    keys.advance(selection, [kv.Event(type="put", item=second)], 26)
+    keys.advance(selection, kv.Watched(revision=26, events=(kv.Event(type="put", item=second),)))
     assert keys.to_folder(keys.values[selection]) == snapshot.Folder(26, {"/kv/web/port": b"80"})
 
 
