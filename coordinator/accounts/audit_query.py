@@ -14,7 +14,7 @@ import msgspec
 
 from coordinator.request import context
 from coordinator.state import audit_log, keys, records
-from tiercast.api import people
+from tiercast.api import people, verbs
 from tiercast.common import limits
 from tiercast_core.support import name_lists
 
@@ -84,10 +84,14 @@ def _matches(entry: records.AuditEntry, request: people.ListAudit) -> bool:
     outcome = name_lists.passes_filter(request.outcome, entry.outcome) or (
         entry.outcome != OK and name_lists.passes_filter(request.outcome, REFUSED)
     )
-    request_matches = name_lists.passes_filter(request.who, entry.who) and name_lists.passes_filter(
-        request.verb, entry.verb
-    )
+    request_matches = name_lists.passes_filter(request.who, entry.who) and _is_operation(request.verb, entry.verb)
     return outcome and request_matches and entry.wall >= request.since
+
+
+def _is_operation(wanted: str, verb: str) -> bool:
+    """A whole name selects that operation. Any other text, such as `secrets`, selects all whose names contain it."""
+    parts = (one.lower() for one in name_lists.split(wanted) if one and one not in verbs.Verb)
+    return name_lists.passes_filter(wanted, verb) or any(one in verb for one in parts)
 
 
 def _view(number: int, entry: records.AuditEntry) -> people.AuditView:

@@ -79,6 +79,8 @@ class Rollout(msgspec.Struct, frozen=True, array_like=True):
     """The tracks in which a rollback skips the revision, because its own change did not work or was never tried. The
     value is None until the next revision has superseded this one, and in the entries of release 0.13.0 or older.
     """
+    discarded_by: str = ""
+    """If the revision was only prepared, the account that has withdrawn or replaced it."""
 
 
 class Draft(msgspec.Struct, frozen=True, array_like=True):

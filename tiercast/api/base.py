@@ -163,6 +163,8 @@ class Planned(msgspec.Struct, frozen=True):
     """The work of other accounts because of which an apply needs `overwrite`."""
     obstacles: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
     """Why an apply with the same options would be rejected now, such as a freeze or a rollout in progress."""
+    replaces: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
+    """What an apply would end without `overwrite`: the rollouts of `replace`, and the account's prepared revision."""
 
 
 @api_stages.with_options(..., "overwrite")
@@ -687,6 +689,8 @@ class RevisionView(msgspec.Struct, frozen=True):
     """Whether `outcome` is `aborted` because a later change has replaced the release."""
     reason: str | msgspec.UnsetType = msgspec.UNSET
     """If the request has `reasons`, why the release was aborted or reverted, or an empty string."""
+    discarded_by: str | msgspec.UnsetType = msgspec.UNSET
+    """If the revision was only prepared, the other account that has withdrawn or replaced it."""
 
 
 class HistoryView(msgspec.Struct, frozen=True):

@@ -352,6 +352,7 @@ class ListAudit(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only
     since: float = 0.0
     who: str = ""
     verb: str = ""
+    """The name of an operation, or a part of the names of several, such as `secrets`."""
     outcome: str = ""
     """Return only entries with this outcome: `ok`, `refused` (any outcome other than `ok`), or an error code."""
     wait_s: float = 0.0

@@ -40,7 +40,11 @@ _NOBODY = "(anonymous)"
     "--who",
     help="Show only the requests of this account. Write NAME, or NAME@DOMAIN for an account outside the master domain.",
 )
-@options.selector_option("--verb", help="Show only the requests for this API operation, such as cfg.apply.")
+@options.selector_option(
+    "--verb",
+    help="Show only the requests for this API operation, such as cfg.apply. A part of a name, such as secrets, "
+    "selects all operations that contain it.",
+)
 @options.selector_option(
     "--outcome",
     help=(

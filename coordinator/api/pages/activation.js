@@ -4,7 +4,7 @@ import { banner, card } from "./components.js";
 import { h, show } from "./dom.js";
 import { review } from "./review.js";
 import { mayAdminister } from "./rights.js";
-import { keptInputs } from "./rollout_options.js";
+import { keepForActivation, keptInputs } from "./rollout_options.js";
 
 // `draw(prepared)` keeps the card and its inputs for as long as the same revision is prepared.
 export function activation(who, activated) {
@@ -17,7 +17,8 @@ export function activation(who, activated) {
     revision = wanted;
     if (!revision) return show(element);
     const kept = keptInputs(prepared);
-    shown = review(who, { source: () => ({ revision }), inputs: kept ?? {}, onSubmit: () => () => { activated(); } });
+    const inputs = kept ?? {};
+    shown = review(who, { source: () => ({ revision }), inputs, onInput: () => keepForActivation(prepared, inputs), onSubmit: () => () => { activated(); } });
     show(element, card(`Activate revision ${revision}`,
       !kept && banner("warn", "This revision was prepared elsewhere", ["Rollout options that were planned for it are not known here. Without options, the document's settings apply."]),
       shown.options), card("Review and apply", shown.result));

@@ -3,6 +3,7 @@
 
 export const ADMIN = "/api/admin/v1";
 export const CFG = `${ADMIN}/cfg`;
+export const UNKNOWN_OUTCOME = new Set(["unknown_outcome", "lost"]); // the codes after which a change may have been made
 let forgeryToken = "";
 let person = "";
 const KEY = "tiercast.session-key";

@@ -103,7 +103,7 @@ export async function applications(main, { who }) {
 
   const undo = (revision) => async () => {
     const note = (await steer("abort", revision, { dry_run: true })).forecast?.notes?.find(({ kind }) => kind === "undo");
-    if (await confirmed(note ? `This ${note.message}.` : `This undoes revision ${revision}.`, "Undo the release", String(revision))) await steer("abort", revision);
+    if (await confirmed(note ? `This ${note.message}.` : `This undoes revision ${revision}.`, "Undo the release", String(revision), "the revision to undo")) await steer("abort", revision);
   };
   const rollBack = (application) => async () => {
     const { back } = await get(`${CFG}/revisions`, { application, limit: 1 });

@@ -21,7 +21,7 @@ function csv(entries) {
 export async function audit(main, { query }) {
   const inputs = {
     who: textInput({ type: "search", value: query.get("who") ?? "" }),
-    verb: textInput({ type: "search", value: query.get("verb") ?? "", placeholder: "cfg.apply" }),
+    verb: textInput({ type: "search", value: query.get("verb") ?? "", placeholder: "secrets, or cfg.apply" }),
     outcome: select([["", "Any"], ["ok", "Succeeded"], ["refused", "Rejected"]], query.get("outcome")),
     period: select(PERIODS, query.get("period")),
   };
@@ -50,7 +50,7 @@ export async function audit(main, { query }) {
   function draw(response) {
     const { entries } = (displayed = response);
     redrawn(list, table("Audit log", ["Time", "Outcome", "Account", "Source", "Operation", "Detail"], entries.map((entry) =>
-      [time(entry.at), entry.outcome === "ok" ? badge("ok") : h("span", { class: "state bad" }, entry.outcome), entry.who, entry.source, h("code", {}, entry.verb), entry.detail]), empty("No entry matches these filters")),
+      [time(entry.at), entry.outcome === "ok" ? badge("ok") : h("span", { class: "state bad" }, entry.outcome), entry.who, entry.source, h("code", {}, entry.verb), entry.detail]), empty(response.more ? "None of the newest entries matches these filters" : "No entry matches these filters")),
     buttons(response.more && h("button", { onclick: tried(alert, () => load(response.next, entries)) }, "Load older entries")));
   }
   const exportAll = async () => {

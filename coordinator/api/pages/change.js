@@ -1,11 +1,12 @@
 // The Change page: edit the active document or upload files, review the plan, and then prepare or apply it.
 
 import { CFG, get } from "./api.js";
-import { banner, buttons, card, heading, trouble } from "./components.js";
+import { banner, buttons, card, heading, tried, trouble } from "./components.js";
 import { h, show, toRollout } from "./dom.js";
 import { Draft, conflictWarning, forget } from "./draft.js";
 import { loadEditor } from "./editor.js";
 import { live } from "./live.js";
+import { preparedNotices } from "./prepared_notices.js";
 import { isTeam, review } from "./review.js";
 import { chosen } from "./text.js";
 import { mayDiscard } from "./unsaved.js";
@@ -84,13 +85,17 @@ export async function change(main, { who }) {
       show(alert, trouble(problem));
     }
   };
+  const notices = preparedNotices(who, tried(alert, async (revision) => {
+    const { files } = await get(`${CFG}/revisions/${revision}/document`);
+    if (await mayDiscard(document.body, `Revision ${revision} replaces your edits, which have not been applied.`)) draft.put(files);
+  }));
   const picker = h("input", { type: "file", multiple: true, hidden: true, "aria-label": "Files to upload", accept: ".yaml,.yml,.json,.jsonc", onchange: async () => {
     await upload(picker.files);
     picker.value = ""; // so that the same file can be chosen again
   } });
   if (!draft.resume()) draft.start(active);
   describe();
-  show(main, heading("Change", { about: intro }), conflict.element, alert,
+  show(main, heading("Change", { about: intro }), notices.element, conflict.element, alert,
     card(["Document", buttons(!readonly && [picker, h("button", { onclick: () => picker.click(), title: "The uploaded files together form one document, which replaces the text below" }, "Upload files")])], draft.element,
       !readonly && [h("p", {}, h("small", {}, "Ctrl+Space suggests keys and values, and Ctrl+F searches. To leave the editor, press Escape and then Tab.")), plan.options]),
     !readonly && card("Review and apply", plan.result));
@@ -100,5 +105,5 @@ export async function change(main, { who }) {
   }
   const unlisten = live.listen((event) => event?.kind !== "server" && conflict.check());
   conflict.check();
-  return () => { unlisten(); plan.stop(); draft.close(); };
+  return () => { unlisten(); plan.stop(); notices.stop(); draft.close(); };
 }

@@ -1,5 +1,6 @@
 // The building blocks that all pages share: headings, cards, banners, lists of facts and forms.
 
+import { forThePages } from "./advice.js";
 import { busy, h, poll, refresh, show } from "./dom.js";
 
 const RELOAD_MS = 5000;
@@ -37,7 +38,7 @@ export const empty = (title, ...hint) => h("div", { class: "empty" }, h("strong"
 // Displays the commands in an API message as code. They are either in backticks or make up the whole message.
 export function withCode(text) {
   if (/^tiercast [^`]*$/.test(text)) return ["On the command line: ", h("code", {}, text)];
-  return text && text.split("`").map((part, index) => (index % 2 ? h("code", {}, part) : part));
+  return text && forThePages(text).split("`").map((part, index) => (index % 2 ? h("code", {}, part) : part));
 }
 
 export function trouble(problem) {

@@ -14,29 +14,31 @@ export function removed({ sites, servers, roles }) {
   return [parts.slice(0, -1).join(", "), parts.at(-1)].filter(Boolean).join(" and ");
 }
 
+export const replacement = (replaces) => (replaces.length ? `This change replaces ${replaces.join(", and ")}.` : "");
+
 // Asks the user to confirm a plan by typing its number of removals, which then becomes the limit. A plan without
-// removals is confirmed by `word`, if one is given. Resolves to additional request fields, or to null if the user cancels.
-export async function agreed(planned, { button = "Apply", what = "", word = "" } = {}) {
-  const { verdict, steps = [], plan, base, forecast } = planned;
+// removals is confirmed by `revision`, if one is given. Resolves to additional request fields, or to null if the user cancels.
+export async function agreed(planned, { button = "Apply", what = "", revision = 0 } = {}) {
+  const { verdict, steps = [], plan, base, forecast, replaces = [] } = planned;
   const fields = { if_revision: base[1], ...(steps.length ? { steps: -1 } : {}) };
   if (verdict === "refused" && !steps.length) return fields; // the response will give the reason
   const gone = plan?.removals;
   const number = gone?.count;
   const loss = number && `This removes ${removed(gone)}.`;
-  const typed = number ? String(number) : word;
+  const typed = number ? [String(number), "the number of removals"] : revision && [String(revision), "the revision to restore"];
   const others = forecast?.early && `This also starts ${early(forecast)} now, ahead of their maintenance window.`;
   // A rollback needs no `overwrite`, so only its own question can say that it replaces a prepared revision.
   const replaced = what ? (plan?.warnings ?? []).filter(({ rule }) => rule === "replace").map(({ message }) => `Note that ${message}.`) : [];
-  const question = [what, ...replaced, loss, others].filter(Boolean).join(" ");
-  if (typed ? !(await confirmed(question, button, typed)) : others && !(await asked(question, button))) return null;
+  const question = [what, ...replaced, what && replacement(replaces), loss, others].filter(Boolean).join(" ");
+  if (typed ? !(await confirmed(question, button, ...typed)) : others && !(await asked(question, button))) return null;
   return gone ? { ...fields, allow_removals: number } : fields;
 }
 
-// Asks whether a plan may overwrite the work of other accounts. Resolves like `agreed`.
-export async function overwriteAgreed({ overwrites = [] }) {
-  if (!overwrites.length) return {};
+// Asks whether a plan may replace a rollout or a prepared revision, or overwrite the work of other accounts. Resolves like `agreed`.
+export async function overwriteAgreed({ overwrites = [], replaces = [] }) {
+  if (!overwrites.length) return !replaces.length || await asked(replacement(replaces), "Replace", "danger") ? {} : null;
   const authors = listing([...new Set(overwrites.map(({ author }) => author))]);
-  const question = `This overwrites the work of ${authors}: ${overwrites.map(({ message }) => message).join("; ")}.`;
+  const question = `This overwrites the work of ${authors}: ${overwrites.map(({ message }) => message).join("; ")}. ${replacement(replaces)}`;
   return (await confirmed(question, "Overwrite", "overwrite")) ? { overwrite: true } : null;
 }
 
@@ -59,9 +61,10 @@ function dialog(what, label, input, fits, button, kind) {
   });
 }
 
-export async function confirmed(what, button, word) {
+// `meaning` explains a `word` that is a number.
+export async function confirmed(what, button, word, meaning = "") {
   const typed = textInput();
-  return Boolean(await dialog(what, `Type ${word} to confirm`, typed, (text) => text.trim() === word.trim(), button, "danger"));
+  return Boolean(await dialog(what, `Type ${word}${meaning && ` (${meaning})`} to confirm`, typed, (text) => text.trim() === word.trim(), button, "danger"));
 }
 
 // Asks without making the user type, for an action that loses nothing that is stored.

@@ -2,7 +2,7 @@
 
 import { CFG, get, send } from "./api.js";
 import { banner, bar, buttons, card, link, linkButton, tried, withCode } from "./components.js";
-import { confirmed } from "./confirm.js";
+import { asked, confirmed } from "./confirm.js";
 import { h, poll } from "./dom.js";
 import { live } from "./live.js";
 import { mayAdminister } from "./rights.js";
@@ -110,7 +110,13 @@ export function watchRollout(who, alert, changed, withOthers = false) {
   const abort = (revision, otherwise, word) => async () => {
     const notes = revision ? (await request("abort", revision, { dry_run: true })).forecast?.notes : [];
     const note = notes?.find(({ kind }) => kind === "undo");
-    return (await confirmed(note ? `This ${note.message}.` : otherwise, "Undo the release", String(word))) && request("abort", revision);
+    return (await confirmed(note ? `This ${note.message}.` : otherwise, "Undo the release", String(word), word === revision ? "the revision to undo" : "the revision before the release")) && request("abort", revision);
+  };
+
+  const withdraw = async (revision) => {
+    const { author, message } = (await get(`${CFG}/revisions/${revision}`)).revision;
+    const result = author === who.name ? "Its document is deleted with the next revision." : `The history keeps its document, and ${author} gets a notice.`;
+    if (await asked(`This withdraws the prepared revision ${revision} by ${author}${message && ` (${message})`}. ${result}`, "Withdraw", "danger")) await send("POST", `${CFG}/withdraw`, { revision });
   };
 
   const releaseControls = ({ revision, state }) => {
@@ -125,7 +131,7 @@ export function watchRollout(who, alert, changed, withOthers = false) {
     const guarded = (action, question, label, word) => async () => (await confirmed(question, label, word)) && steer(action);
     const restartNow = async () => (await confirmed(`The programs that wait for a maintenance window restart now, at every site that is not frozen. Stages still apply. The rollout is ${reason}.`, "Restart now", "restart"))
       && request("resume", migration ? 0 : revision, { now: true });
-    if (current.prepared && !isOther) return control("Withdraw", () => send("POST", `${CFG}/withdraw`, { revision }));
+    if (current.prepared && !isOther) return control("Withdraw", () => withdraw(revision));
     const hasStepsLeft = !outcome;
     return [
       confirmation?.state === "waiting" && control("Confirm", () => send("POST", `${CFG}/confirm`, { revision }), "main"),

@@ -1,7 +1,7 @@
 // Displays a plan or a comparison of two revisions: a table of grouped changes, and changed texts side by side.
 
 import { banner, empty, withCode } from "./components.js";
-import { removed } from "./confirm.js";
+import { removed, replacement } from "./confirm.js";
 import { h } from "./dom.js";
 import { early, earlyWarning, forecastDetails } from "./forecast.js";
 import { table } from "./table.js";
@@ -68,12 +68,13 @@ export function difference(data, text, expanded = false, forecast = null) {
     data.left_out?.texts > 0 && h("p", { class: "quiet" }, `${count(data.left_out.texts, "more changed text")} cannot be displayed here.`), plain];
 }
 
-export function planDetails({ verdict, plan, text, steps = [], outdated = [], obstacles = [], forecast }) {
+export function planDetails({ verdict, plan, text, steps = [], outdated = [], obstacles = [], replaces = [], forecast }) {
   const { refusals = [], warnings: all = [], absent = [], removals, left_out: omitted } = plan ?? {};
   const warnings = all.filter(({ message }) => !obstacles.includes(message));
   const stranded = absent.filter(({ why }) => why);
   return [
     obstacles.map((message) => banner("bad", withCode(message))),
+    replaces.length > 0 && banner("warn", replacement(replaces)),
     earlyWarning(forecast),
     !steps.length && refusals.slice(0, 10).map(({ rule, message, steps: remedy }) => banner("bad", [`${rule}: `, withCode(message)], remedy.map(withCode))),
     warnings.length > 0 && banner("warn", count(warnings.length, "warning"), warnings.slice(0, 10).map(({ rule, message }) => [`${rule}: `, withCode(message)])),

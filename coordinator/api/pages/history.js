@@ -9,10 +9,11 @@ import { loadEditor } from "./editor.js";
 import { startChoice } from "./forecast.js";
 import { mayAdminister } from "./rights.js";
 import { table } from "./table.js";
-import { badge, outcomeBadge, time } from "./words.js";
+import { badge, duration, outcomeBadge, time } from "./words.js";
 
 // A superseded revision shows only the outcome of its rollout, if the rollout had one.
-function stateOf({ state, outcome, continues_in: staged, activated_as: active, outcome_of: other, replaced }) {
+function stateOf({ state, outcome, continues_in: staged, activated_as: active, outcome_of: other, replaced, discarded_by: account }) {
+  if (account) return [badge(state), h("small", {}, `${replaced ? " replaced" : ""} by ${account}`)];
   if (replaced && outcome === "aborted") return [badge(state), h("small", {}, " replaced")];
   if (staged || active) return [badge("superseded"), h("small", {}, ` continues in revision ${staged || active}`)];
   if (other && ["aborted", "reverted"].includes(outcome)) return [badge(state), h("small", {}, ` revision ${other} ${outcome}`)];
@@ -54,7 +55,7 @@ export async function history(main, { who, query: filters }) {
     revisions = [...revisions.filter(({ version }) => version[1] > newest), ...page.revisions, ...older];
     if (!older.length) next = page.next;
     if (!hasChanged([revisions, next])) return;
-    redrawn(list, table("Revisions", ["Revision", "State", "Applied", "Author", "Message", "Changes"], revisions.map(row), empty("There are no revisions yet")),
+    redrawn(list, table("Revisions", ["Revision", "State", "Created", "Author", "Message", "Changes"], revisions.map(row), empty("There are no revisions yet")),
       buttons(next > 0 && h("button", { onclick: tried(result, () => load(next)) }, "Load older revisions")));
   }
   await load();
@@ -64,11 +65,10 @@ export async function history(main, { who, query: filters }) {
 
 async function timing(number) {
   const trace = await get(`${CFG}/rollouts/${number}/trace`);
-  const ms = (value) => `${value < 10 ? value.toFixed(1) : Math.round(value).toLocaleString("en")} ms`;
-  return [h("p", {}, `The last acknowledgement arrived ${ms(trace.total_ms)} after the request.`),
-    h("h3", {}, "Critical path"), table("Critical path", ["Name", "Tier", "Step", "Duration"], trace.critical.map((step) => [step.name, step.tier, step.what, ms(step.took_ms)])),
+  return [h("p", {}, `The last acknowledgement arrived ${duration(trace.total_ms)} after the request.`),
+    h("h3", {}, "Critical path"), table("Critical path", ["Name", "Tier", "Step", "Duration"], trace.critical.map((step) => [step.name, step.tier, step.what, duration(step.took_ms)])),
     h("h3", {}, "Sites, slowest first"), table("Sites", ["Site", "Ready", "First", "Last", "Slowest server"], trace.sites.map((site) =>
-      [site.site, `${site.ready} of ${site.servers}`, ms(site.first_ms), ms(site.last_ms), link("server", site.slowest)]))];
+      [site.site, `${site.ready} of ${site.servers}`, duration(site.first_ms), duration(site.last_ms), link("server", site.slowest)]))];
 }
 
 const planRollback = (number, options) => send("POST", `${CFG}/plan`, { source: { revision: number }, ...options, rollback: true });
@@ -79,7 +79,7 @@ function rollback(number) {
   const start = startChoice("plain", offerPreview, { isRollback: true });
   const element = form(`Roll back to revision ${number}`, [], async () => {
     const options = start.values();
-    const fields = await agreed(await planRollback(number, options), { button: "Roll back", what: `All servers return to the configuration of revision ${number}.`, word: String(number) });
+    const fields = await agreed(await planRollback(number, options), { button: "Roll back", what: `All servers return to the configuration of revision ${number}.`, revision: number });
     if (!fields) return "";
     const leave = toRollout(element);
     const { version } = await send("POST", `${CFG}/rollback`, { to: number, message: `roll back to revision ${number}`, ...options, ...fields });
@@ -107,7 +107,7 @@ export async function revision(main, { about: [name = ""], who }) {
   };
   draw(entry);
   show(main, top,
-    card("Details", facts([["Applied", time(entry.issued)], ["Author", entry.author], ["Began as", entry.first_revision > 0 && `Revision ${entry.first_revision}`],
+    card("Details", facts([["Created", time(entry.issued)], ["Author", entry.author], ["Began as", entry.first_revision > 0 && `Revision ${entry.first_revision}`],
       ["Became active as", entry.activated_as > 0 && link("revision", entry.activated_as, `Revision ${entry.activated_as}`)], ["Replaced", entry.parent > 0 && link("revision", entry.parent, `Revision ${entry.parent}`)], ["Digest", h("code", { title: entry.digest }, entry.digest.slice(0, 12))]]),
       onDemand("Timing of the rollout", () => timing(number))),
     changes, wayBack, card("Document", editors.map(({ element }) => element)));

@@ -46,8 +46,8 @@ export async function jobs(main, { query, who }) {
   let [all, matching, loadedLabel, latest] = [[], [], "", 0];
 
   const start = tried(alert, async (selected) => {
-    const word = selected.length === 1 ? selected[0].role : String(selected.length);
-    if (await confirmed(question(selected, whenBack.value), "Run", word)) await runs.start(selected.map((job) => job.role), Number(whenBack.value));
+    const typed = selected.length === 1 ? [selected[0].role] : [String(selected.length), "the number of jobs"];
+    if (await confirmed(question(selected, whenBack.value), "Run", ...typed)) await runs.start(selected.map((job) => job.role), Number(whenBack.value));
   });
   const runnable = () => matching.filter(({ role }) => isOperable(role));
   const runAll = h("button", { onclick: () => start(runnable()) });

@@ -9,6 +9,7 @@ import { historyCard, readHistory } from "./key_history.js";
 import { browse, fullName, mayWrite, readKey, shortName } from "./key_store.js";
 import { expiry, sizeOf, valueBlock, valueDifference } from "./key_values.js";
 import { keyWrites, urgentChoice, whomItReaches } from "./key_writes.js";
+import { takeRescued } from "./unsaved.js";
 import { size } from "./words.js";
 
 // As in `kv revert`, the key keeps its lease only if the restored value had one too.
@@ -25,10 +26,10 @@ export async function key(main, { about, query, who }) {
   let schema = null;
   const writes = keyWrites(load);
 
-  const edit = () => {
-    if (item?.encoding) throw { detail: "This value is binary and cannot be edited here", hint: "Use `tiercast kv put` instead." };
+  const edit = (begun) => {
+    if (!begun && item?.encoding) throw { detail: "This value is binary and cannot be edited here", hint: "Use `tiercast kv put` instead." };
     isEditing = true;
-    show(content, card("", keyEditor(writes, item ?? { key: name, value: "", mod_revision: 0, is_secret: isSecret }, (message) => {
+    show(content, card("", keyEditor(writes, begun ?? { item: item ?? { key: name, value: "", mod_revision: 0, is_secret: isSecret } }, (message) => {
       show(alert, message && banner("good", message));
       isEditing = false;
       drawValue();
@@ -41,14 +42,14 @@ export async function key(main, { about, query, who }) {
     const [urgent, reach] = [urgentChoice(), await whomItReaches(name, schema)];
     if (!await asked([`This writes the value of store revision ${entry.revision} as a new change, ${reach}. ${remark}`, valueDifference(base, entry), urgent.element], "Revert")) return;
     const result = await writes.submit({ key: entry.key, revision: base?.mod_revision ?? 0, value: entry.value, lease, encoding: entry.encoding, urgent: urgent.input.checked }, "reverted");
-    if (result === "conflict") throw { detail: "Somebody else has changed the key, so nothing was reverted", hint: "Check the newest change in the history." };
+    if (result === "conflict") throw { detail: "The key has changed in the meantime, so nothing was reverted", hint: "Check the newest change in the history." };
   }, load);
 
   function drawValue() {
     redrawn(past, history !== false && historyCard(history, item, isWritable ? revert : null, isShown));
     if (isEditing) return;
     const toggle = h("button", { id: "show-values", onclick: () => { isShown = !isShown; drawValue(); } }, isShown ? "Hide values" : "Show values");
-    const actions = buttons(toggle, item && isWritable && [h("button", { id: "edit-key", onclick: tried(alert, edit) }, "Edit"),
+    const actions = buttons(toggle, item && isWritable && [h("button", { id: "edit-key", onclick: tried(alert, () => edit()) }, "Edit"),
       h("button", { id: "delete-key", class: "danger", onclick: tried(alert, () => deleteKey(writes, item, schema), load) }, "Delete")]);
     const value = item && (isShown || isSecret ? valueBlock(item) : h("p", { class: "quiet" }, "The value is hidden."));
     redrawn(content, card((item || history?.entries?.length > 0) && ["Value", actions], value ?? empty("This key does not exist")));
@@ -75,6 +76,7 @@ export async function key(main, { about, query, who }) {
   }
   await load();
   show(main, folderHeading("Keys", "keys", shortName(name)), alert, writes.element, content, details, past);
-  if (query.has(item ? "edit" : "add") && isWritable) await tried(alert, edit)();
+  const begun = takeRescued(`key ${name}`);
+  if (begun || (query.has(item ? "edit" : "add") && isWritable)) await tried(alert, edit)(begun);
   return keepCurrent(main, load);
 }

@@ -24,6 +24,11 @@ export async function readHistory(key) {
   return history;
 }
 
+export async function isRestorable(key) {
+  const { recorded, entries } = await readPage({ key, limit: 1 });
+  return recorded && entries.length > 0;
+}
+
 function description({ type, account, time: seconds, revision }) {
   const hasAuthor = type === "put" || type === "delete";
   return h("div", {}, h("strong", { class: type === "gap" && "warn" }, ACTIONS[type] ?? type, account && [" by ", h("bdi", {}, account)]), hasAuthor && !account && " by an unknown account", " ",

@@ -23,11 +23,12 @@ export const readChange = async (prefix) => (await get(`${KV}/staged`, { prefix 
 
 // Changes a key only if it is still at `revision`, so that nobody else's write is overwritten. 0 stands for a key that
 // does not exist, and the value null deletes the key. The coordinator decides whether the change goes in stages, but
-// only a transaction can keep a lease. Resolves to the coordinator's response to a new change.
-export async function submitWrite({ key, revision, value, lease, urgent, encoding = "" }) {
-  if (!lease) return send("POST", `${KV}/staged`, { encoding, writes: [{ key, value, revision }], urgent });
+// only a transaction can keep a lease. A write that is repeated with the same `request` takes effect once.
+// Resolves to the coordinator's response to a new change.
+export async function submitWrite({ key, revision, value, lease, urgent, request, encoding = "" }) {
+  if (!lease) return send("POST", `${KV}/staged`, { encoding, writes: [{ key, value, revision }], urgent, request });
   try {
-    const done = await send("POST", `${KV}/txn`, { encoding, compare: [{ key, target: "mod", number: revision }], success: [{ key, op: "put", value, lease }] });
+    const done = await send("POST", `${KV}/txn`, { encoding, request, compare: [{ key, target: "mod", number: revision }], success: [{ key, op: "put", value, lease }] });
     return { outcome: done.succeeded ? "direct" : "conflict", done };
   } catch (problem) {
     const hasLeaseEnded = problem.code === "not_found";

@@ -1,6 +1,6 @@
 // Writes keys as `tiercast kv put` does, and shows what becomes of each write until the programs have answered.
 
-import { get } from "./api.js";
+import { UNKNOWN_OUTCOME, get } from "./api.js";
 import { banner, trouble } from "./components.js";
 import { h, refresh, show } from "./dom.js";
 import { isAwaited, pauseMs } from "./folder_state.js";
@@ -8,11 +8,15 @@ import { KV, browse, readChange, shortName, submitWrite } from "./key_store.js";
 import { visible } from "./key_values.js";
 import { details, total } from "./settings_readers.js";
 import { abortButton, abortChange, changeBanner, sentence } from "./staged_change.js";
+import { OUTAGE } from "./tables.js";
 import { guardEdits } from "./unsaved.js";
 import { count, listing } from "./words.js";
 
 const FOLLOW_MS = 500;
+const UNFINISHED = ["busy", "collecting", "unknown"]; // the outcomes after which a write is sent again
 const REASONS = 3;
+const UNREAD = "but the change has no effect on any reporting program";
+const WRITTEN = ["passed", "rejected", "stuck"]; // the states of a change whose values are in the folder
 const deniedKeys = new Set(); // whose whole folder the user may not read; each denial is an entry of the audit log
 const sleep = (ms) => new Promise((done) => setTimeout(done, ms));
 
@@ -21,18 +25,32 @@ export function urgentChoice() {
   return { input, element: h("label", { class: "choice" }, input, " Urgent", h("small", {}, " Writes at once, without trying the value first, and never goes back.")) };
 }
 
+// Resolves to the sites that do not use the key's base value, or to null if they are not known.
+async function overridingSites(key, schema) {
+  if (!schema?.has_sections) return [];
+  const found = !deniedKeys.has(key) && await get(`${KV}/sites`, { key }).catch(({ code }) => { if (code === "not_allowed") deniedKeys.add(key); });
+  return found ? [...new Set(found.differences.filter((one) => one.key === key && one.section !== "staged").flatMap((one) => one.sites))].sort() : null;
+}
+
+const overriders = (sites) => `${listing(sites, sites.length, 20)}, which ${sites.length === 1 ? "overrides" : "override"} it`;
+
 // Resolves to the words that say whom a change of the key's base value reaches.
 export async function whomItReaches(key, schema) {
-  const everybody = "for every program that uses it";
-  if (!schema?.has_sections) return everybody;
-  const found = !deniedKeys.has(key) && await get(`${KV}/sites`, { key }).catch(({ code }) => { if (code === "not_allowed") deniedKeys.add(key); });
-  if (!found) return `${everybody}, except at any sites that override it`;
-  const sites = [...new Set(found.differences.filter((one) => one.key === key && one.section !== "staged").flatMap((one) => one.sites))].sort();
-  return sites.length ? `${everybody}, except at ${listing(sites, sites.length, 20)}, which ${sites.length === 1 ? "overrides" : "override"} it` : everybody;
+  const [everybody, sites] = ["for every program that uses it", await overridingSites(key, schema)];
+  if (!sites) return `${everybody}, except at any sites that override it`;
+  return sites.length ? `${everybody}, except at ${overriders(sites)}` : everybody;
+}
+
+// Says how many of the current programs have got the value. A program at one of the `overriding` sites has not.
+function acceptance({ current, readers }, overriding) {
+  const listed = readers.filter(({ state }) => state === "current");
+  if (!overriding || (overriding.length > 0 && listed.length < current)) return "and no program has rejected the change";
+  const number = current - listed.filter(({ server, site }) => server && overriding.includes(site)).length;
+  return number ? `and ${count(number, "program")} ${number === 1 ? "has" : "have"} accepted the change` : UNREAD;
 }
 
 // `done` says what was written. `wasAwaited` says whether any program had to answer.
-function answersBanner(done, listed, wasAwaited, warnings) {
+function answersBanner(done, listed, { wasAwaited, isUnread, overriding, warnings }) {
   const [refusing, absent] = [["rejected", "callback_failed"], ["failed", "down", "silent", "invalid_site"]].map((states) => total(listed, states));
   const counted = refusing + total(listed, ["current", "waiting"]);
   const gaps = [...warnings, listed.offline_servers?.length > 0 && `Offline, and may not have the change: ${listing(listed.offline_servers)}.`,
@@ -46,7 +64,7 @@ function answersBanner(done, listed, wasAwaited, warnings) {
     const awaited = listed.waiting ? count(listed.waiting, "program") : listed.waiting_servers?.length ? listing(listed.waiting_servers) : "the list of programs";
     return banner("busy", `${done}, and waits for ${awaited}`, gaps);
   }
-  if (listed.current) return banner(gaps.length ? "warn" : "good", `${done}, and ${count(listed.current, "program")} ${listed.current === 1 ? "has" : "have"} accepted the change`, gaps);
+  if (listed.current) return banner(gaps.length ? "warn" : "good", `${done}, ${isUnread ? UNREAD : acceptance(listed, overriding)}`, [overriding?.length > 0 && `The value has no effect at ${overriders(overriding)}.`, ...gaps]);
   return gaps.length || wasAwaited ? banner("warn", `${done}, but no program has confirmed the change`, gaps) : banner("good", `${done}.`, ["No program reports on it."]);
 }
 
@@ -66,15 +84,17 @@ async function repeat(place, step, intervalMs = () => FOLLOW_MS) {
   failure.remove();
 }
 
-async function followAnswers(place, done, { key, value }, revision, warnings) {
+// `isUnread` says that the coordinator has found no program on which the change has any effect.
+async function followAnswers(place, done, { key, value }, { revision, isUnread, warnings }) {
   let [listed, wasAwaited] = [null, false];
   refresh(place, banner("busy", `${done}, and waits for the programs`, warnings));
   await repeat(place, async () => {
     listed = await get(`${KV}/readers`, { prefix: key });
-    const stored = (await browse(key, { limit: 1 })).items.find((one) => one.key === key);
+    const { items, schema } = await browse(key, { limit: 1 });
+    const [stored, overriding] = [items.find((one) => one.key === key), await overridingSites(key, schema)];
     const isReplaced = value === null ? Boolean(stored) : stored?.mod_revision !== revision; // the answers are then about another value
     wasAwaited ||= listed.waiting > 0;
-    refresh(place, isReplaced ? banner("warn", `${done}, but has been changed again since`) : answersBanner(done, listed, wasAwaited, warnings));
+    refresh(place, isReplaced ? banner("warn", `${done}, but has been changed again since`) : answersBanner(done, listed, { wasAwaited, isUnread, overriding, warnings }));
     return isReplaced || !isAwaited(listed);
   }, () => Math.max(FOLLOW_MS, pauseMs(listed, true)));
 }
@@ -91,21 +111,28 @@ async function followChange(place, change, draw) {
   return change;
 }
 
-// Sends a write again for as long as it has to wait. Resolves to the response, or to null if the user gives up.
+// Sends a write again for as long as it has to wait, or its response is lost. Resolves to the last response, whose
+// outcome is one of `UNFINISHED` if the user gives up.
 async function submitWhenFree(place, subject, write) {
-  for (;;) {
-    const found = await submitWrite(write);
-    if (found.outcome !== "busy" && found.outcome !== "collecting") return found;
+  const request = crypto.randomUUID();
+  for (let isUnsure = false; ;) {
+    const found = await submitWrite({ ...write, request }).catch((problem) => {
+      if (!UNKNOWN_OUTCOME.has(problem.code) && !(isUnsure && OUTAGE.includes(problem.code))) throw problem;
+      return { outcome: "unknown" };
+    });
+    if (!UNFINISHED.includes(found.outcome)) return found;
+    isUnsure = found.outcome === "unknown";
     const waiting = guardEdits(h("div", {}), () => true);
-    const draw = (cause, line) => refresh(waiting, banner("busy", `${subject} waits for ${cause}`, [line, "Nothing has been written yet. Keep this page open."],
+    const draw = (cause, line) => refresh(waiting, banner("busy", `${subject} waits for ${cause}`, [line, `${isUnsure ? "It may have been written" : "Nothing has been written yet"}. Keep this page open.`],
       h("button", { id: "stop-waiting", onclick: () => waiting.remove() }, "Stop waiting")));
     show(place, waiting);
     if (found.running) await followChange(waiting, found.running, ({ author, stage, stages }) => draw(`the change by ${author}`, stages && `That change is in stage ${stage} of ${stages.length}.`));
     else {
-      draw("the list of programs", "After a restart, their reports are still being collected.");
+      if (isUnsure) draw("the coordinator", "The response was lost, so the page asks again.");
+      else draw("the list of programs", "After a restart, their reports are still being collected.");
       await sleep(2 * FOLLOW_MS);
     }
-    if (!waiting.isConnected) return null;
+    if (!waiting.isConnected) return found;
     show(place, banner("busy", `${subject} is being sent`));
   }
 }
@@ -122,9 +149,13 @@ export function keyWrites(reload, prefix = null) {
     const readAgain = () => reload().catch((failure) => show(problem, trouble(failure))); // so that the user's next action starts from the new value
     show(place, banner("busy", `${subject} is being sent`));
     const found = await submitWhenFree(place, subject, write);
-    if (!found || found.outcome === "conflict") {
-      show(place, !found && banner("warn", `${subject} was not saved`, ["You have stopped waiting."]));
-      return found ? "conflict" : "dropped";
+    if (found.outcome === "conflict") {
+      show(place);
+      return "conflict";
+    }
+    if (UNFINISHED.includes(found.outcome)) {
+      show(place, banner("warn", `${subject} ${found.outcome === "unknown" ? "may or may not have been saved" : "was not saved"}`, ["You have stopped waiting."]));
+      return "dropped";
     }
     write.onAccepted?.();
     const outcome = h("div", {});
@@ -135,13 +166,13 @@ export function keyWrites(reload, prefix = null) {
       const ended = await followChange(outcome, found.change, (one) => one.state === "running" && refresh(outcome, changeBanner(subject, one, abortButton(one, abort))));
       if (place.isConnected) await readAgain();
       show(outcome, changeBanner(subject, ended));
-      return ended.state === "passed" ? "saved" : "dropped";
+      return WRITTEN.includes(ended.state) ? "saved" : "dropped";
     }
     await readAgain();
     const [done, warnings] = [`The key${name} was ${verb} at store revision ${found.done.revision}`, (found.warnings ?? []).map(sentence)];
     show(place, outcome, problem);
     if (found.done.is_followed === false || write.encoding) show(outcome, banner(warnings.length ? "warn" : "good", `${done}.`, warnings));
-    else followAnswers(outcome, done, write, found.done.revision, warnings);
+    else followAnswers(outcome, done, write, { revision: found.done.revision, isUnread: found.outcome === "unread", warnings });
     return "saved";
   }
 

@@ -13,6 +13,7 @@ import { settingsCard } from "./settings.js";
 import { readersCard } from "./settings_readers.js";
 import { sitesCard } from "./settings_sites.js";
 import { table } from "./table.js";
+import { takeRescued } from "./unsaved.js";
 import { count } from "./words.js";
 
 const PAGE = 200;
@@ -42,16 +43,19 @@ function shortValuesChoice({ domain, name }, changed) {
 function newKeyForm(prefix, writes) {
   const folder = prefix.slice(0, prefix.lastIndexOf("/") + 1);
   const start = prefix.slice(folder.length);
-  const [name, value] = [textInput({ required: true, value: start }), valueInput()];
+  const begun = takeRescued(`folder ${prefix}`);
+  const [name, value] = [textInput({ required: true, value: begun?.name ?? start }), valueInput(begun?.value)];
   const fields = [field("Name", name, ["The key is created in ", h("code", {}, visible(folder))]), field("Value", value)];
-  return card("Add a key", writeForm("Add", fields, writes, () => value.value !== "", async (_, submit) => {
+  const save = async (_, submit) => {
     const key = name.value.startsWith("/") ? name.value : folder + name.value;
     if (!key.startsWith(folder) || key === folder || key.slice(folder.length).split("/").includes("..")) throw { detail: `This name is not inside the folder ${visible(folder)}`, hint: "Enter a name such as `port` or `db/port`, or open the other folder first." };
     const sent = [name.value, value.value];
     const result = await submit({ key, revision: 0, value: value.value });
     if (result === "conflict") throw { detail: "This key already exists", hint: "Find it in the list and click Edit." };
     if (result === "saved" && name.value === sent[0] && value.value === sent[1]) [name.value, value.value] = [start, ""];
-  }));
+  };
+  const rescue = () => ({ [`folder ${prefix}`]: { name: name.value, value: value.value } });
+  return card("Add a key", writeForm("Add", fields, writes, { isEdited: () => value.value !== "", rescue, save }));
 }
 
 export async function keys(main, { query, who }) {

@@ -56,6 +56,14 @@ export function logCard(name, path) {
     show(text);
     load();
   };
+  // A failure is outdated once the role's state has changed. A request from before may hang, so it is abandoned.
+  const retry = () => {
+    show(alert);
+    if (!failure.hasChildNodes()) return;
+    cursor = { previous: cursor.previous, after: cursor.after };
+    show(failure);
+    load();
+  };
   const save = tried(alert, async () => {
     const [previous, lines] = [Boolean(run.value) || "", []];
     for (let page = { more: true }; page.more;) {
@@ -69,6 +77,7 @@ export function logCard(name, path) {
   restart();
   return {
     element: card(["Log", buttons(h("button", { onclick: save }, "Download"))], filters([["Search", search], ["Show", run]], status), alert, failure, text),
+    retry,
     stop: poll(load, () => POLL_MS),
   };
 }

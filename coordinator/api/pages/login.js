@@ -4,6 +4,7 @@
 import { ADMIN, Problem, get, send } from "./api.js";
 import { field, form } from "./components.js";
 import { h, show } from "./dom.js";
+import { exchangeRescued } from "./unsaved.js";
 
 const SSO = `${ADMIN}/login/sso`;
 const CALLBACK = "/sso/callback";
@@ -41,7 +42,7 @@ async function offerProvider(place) {
   if (!offer?.enabled) return;
   show(place, form(`Continue with ${offer.display_name || "single sign-on"}`, [], async () => {
     const { url, ticket } = await send("POST", `${SSO}/start`, { origin: location.origin });
-    sessionStorage.setItem(PENDING, JSON.stringify({ ticket, page: location.hash }));
+    sessionStorage.setItem(PENDING, JSON.stringify({ ticket, page: location.hash, rescued: exchangeRescued() }));
     location.assign(url);
   }), h("p", { class: "quiet" }, "Or use a local account:"));
 }
@@ -58,6 +59,7 @@ export async function loginFromAddress() {
     sessionStorage.removeItem(PENDING);
     history.replaceState(null, "", `/${pending?.page ?? ""}`);
     if (!pending) throw new Problem(401, { detail: "This login was not started in this browser tab", hint: "Log in again." });
+    exchangeRescued(pending.rescued);
     await finish({ ticket: pending.ticket, query });
   }
 }

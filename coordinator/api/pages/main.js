@@ -28,7 +28,7 @@ import { server } from "./server.js";
 import { servers } from "./servers.js";
 import { site, sites } from "./sites.js";
 import { tiers } from "./tiers.js";
-import { hasEdits, mayDiscard } from "./unsaved.js";
+import { editAs, hasEdits, mayDiscard, rescueEdits } from "./unsaved.js";
 import { tick } from "./words.js";
 
 const seesStatus = (who) => mayRead(who, "cfg");
@@ -212,6 +212,7 @@ async function start() {
     return;
   }
   closePagesFor(who);
+  editAs(who);
   finder = searchBox();
   if (seesStatus(who)) live.start(who);
   await turn();
@@ -228,6 +229,7 @@ addEventListener("hashchange", async ({ oldURL }) => {
 });
 document.addEventListener("logged-out", () => {
   if (!who) return;
+  rescueEdits(main);
   out();
   main.prepend(banner("warn", "Your session has ended", ["Log in again to continue."]));
 });

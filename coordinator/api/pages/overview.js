@@ -6,12 +6,13 @@ import { h, perFrame, poll, refresh, show } from "./dom.js";
 import { eventList } from "./events.js";
 import { holdList } from "./holds.js";
 import { everyone, live } from "./live.js";
+import { preparedNotices } from "./prepared_notices.js";
 import { problemCard } from "./problems.js";
 import { staffPrograms } from "./staff.js";
 import { watchStore } from "./store.js";
 import { compareNames, table } from "./table.js";
 import { ORDER } from "./tables.js";
-import { badge, count, countedStates, lasting, listing, look, outcomeBadge, releaseNumber, releaseReach, releaseState, serverState, severity, sum, time, worst } from "./words.js";
+import { badge, count, countedStates, duration, lasting, listing, look, outcomeBadge, releaseNumber, releaseReach, releaseState, serverState, severity, sum, time, worst } from "./words.js";
 
 const SITES = 10;
 const SERVERS = 20;
@@ -84,7 +85,7 @@ function headline(state, isStaff, releases) {
     : `${ready.toLocaleString("en")} of ${count(total, "server")} ${ready === 1 ? "is" : "are"} ready${hasOneRevision ? ` with revision ${revision}` : ""}`;
   const about = releases.length ? releases.map(releaseSentence).join(" ")
     : waiting ? `A change is scheduled for ${count(waiting, "server")}.`
-      : hasOneRevision && rollout.converged_after_ms > 0 && (ready === total ? `The rollout converged in ${Math.round(rollout.converged_after_ms).toLocaleString("en")} ms.`
+      : hasOneRevision && rollout.converged_after_ms > 0 && (ready === total ? `The rollout converged in ${duration(rollout.converged_after_ms)}.`
         : "Every server had this revision running. The problems below began after the rollout.");
   return heading(title, { state: outcomeBadge(systemState(state, counts, releases)), about });
 }
@@ -127,6 +128,7 @@ function withoutPrograms({ problems }) {
 export function overview(main, { who }) {
   const [content, storePlace, columns, alert] = [h("div", {}), h("div", {}), h("div", { class: "columns" }), h("div", { role: "alert" })];
   const programs = who.central ? null : staffPrograms(who);
+  const prepared = preparedNotices(who);
   let isExpanded = false;
   const expand = () => { isExpanded = true; draw(); };
   const draw = perFrame(() => {
@@ -141,7 +143,7 @@ export function overview(main, { who }) {
   const store = who.central ? watchStore(draw) : null;
   const unlisten = live.listen(draw);
   const stopPolling = poll(() => who.central && live.renew(), () => 5000 + 3 * live.pause()); // no event announces a maintenance period or a freeze
-  show(main, alert, content, programs?.element, columns, storePlace);
+  show(main, alert, prepared.element, content, programs?.element, columns, storePlace);
   draw();
-  return () => { unlisten(); stopPolling(); current?.stop(); store?.stop(); programs?.stop(); draw.cancel(); };
+  return () => { unlisten(); stopPolling(); current?.stop(); store?.stop(); programs?.stop(); prepared.stop(); draw.cancel(); };
 }

@@ -1,6 +1,6 @@
 // The plan of a draft or of a prepared revision, with the buttons that carry out exactly what was planned.
 
-import { CFG, send } from "./api.js";
+import { CFG, UNKNOWN_OUTCOME, send } from "./api.js";
 import { banner, buttons, field, trouble } from "./components.js";
 import { agreed, overwriteAgreed } from "./confirm.js";
 import { planDetails } from "./difference.js";
@@ -16,7 +16,6 @@ const VERDICTS = {
   blocked: ["bad", "This change cannot be applied now"],
   overtaken: ["warn", "Another revision has become active", ["Choose above the document whether to keep your text, and click Plan again."]],
 };
-const UNKNOWN_OUTCOME = new Set(["unknown_outcome", "lost"]);
 
 // A team applies only the section of its own application.
 export const isTeam = (who) => !mayAdminister(who, "cfg") && who.deploys?.length > 0;
@@ -41,12 +40,13 @@ const outdatesPlans = ({ kind, data }) => kind === "revision" || kind === "hold"
 // `subject` describes what is planned:
 // - `source()` returns the document, and `baseRevision()` the revision that it is based on, if that matters.
 // - `inputs` holds the contents of the options and of the message, and follows what the user enters.
+// - `onInput()` is called after each change of `inputs`.
 // - `onPlan(response)` gets each plan or its problem, and returns the names of the files whose findings it displays.
 // - `onSubmit()` is called before a request. The function that it returns is called after a success, and may return a notice.
 export function review(who, subject, { mayPrepare = false } = {}) {
   const result = h("div", { "aria-live": "polite" }, h("p", { class: "quiet" }, "Click Plan to validate the document and see what would change."));
   const failure = h("div", { role: "alert" });
-  const message = h("input", { placeholder: "Why are you making this change?", maxlength: 1000, oninput: () => { subject.inputs.message = message.value; } });
+  const message = h("input", { placeholder: "Why are you making this change?", maxlength: 1000, oninput: () => { subject.inputs.message = message.value; subject.onInput?.(); } });
   const prepare = h("button", { disabled: true, onclick: () => submit("prepare"), title: "Send the revision to the servers and let them check it, without running it" }, "Prepare");
   const apply = h("button", { class: "main", disabled: true, onclick: () => submit("apply") }, "Apply");
   const planButton = h("button", { onclick: () => plan().then(() => result.firstChild.scrollIntoView({ block: "nearest" })) }, "Plan");
@@ -92,12 +92,12 @@ export function review(who, subject, { mayPrepare = false } = {}) {
   }
 
   async function submit(verb) {
-    const [own, { replace, ...inputs }] = [planned, readInputs(options.element)];
+    const [own, inputs] = [planned, readInputs(options.element)];
     const overwrite = await overwriteAgreed(own);
     const confirmation = overwrite && (verb === "apply" ? await agreed(own) : {});
     if (!confirmation || planned !== own) return;
     const body = {
-      source: subject.source(), message: message.value, ...(verb === "apply" ? options.values() : replace && { replace }), ...confirmation, ...overwrite,
+      source: subject.source(), message: message.value, ...(verb === "apply" ? options.values() : inputs.replace && { replace: true }), ...confirmation, ...overwrite,
       if_revision: subject.baseRevision?.() ?? own.base[1], if_digest: own.digest, if_base_digest: own.base_digest,
     };
     idempotencyKey ||= crypto.randomUUID();
@@ -121,6 +121,7 @@ export function review(who, subject, { mayPrepare = false } = {}) {
   }
   options.element.addEventListener("input", () => {
     Object.assign(subject.inputs, readInputs(options.element));
+    subject.onInput?.();
     invalidate();
   });
   fill();

@@ -85,7 +85,8 @@ export async function role(main, { about: [name = ""], who }) {
   const path = `${CFG}/roles/${encodeURIComponent(name)}`;
   const [top, parameters, bottom, alert] = [h("div", {}), h("div", {}), h("div", {}), h("div", { role: "alert" })];
   const mayOperate = (await operableRoles(who))(name);
-  const hasChanged = changeDetector();
+  const [hasChanged, hasOtherState] = [changeDetector(), changeDetector()];
+  let log = null;
 
   const restart = tried(alert, async () => {
     if (await confirmed(`The role ${name} will be stopped and started again.`, "Restart", name)) await send("POST", `${path}/restart`);
@@ -94,6 +95,10 @@ export async function role(main, { about: [name = ""], who }) {
   const switchTo = mayOperate && tried(alert, (groupName, to) => switchOver(groupName, to, alert), load);
   async function load() {
     const described = await get(path, who.central ? { with_params: true } : {});
+    if (hasOtherState([described.offline, Boolean(described.state)])) { // "offline" must not stay under "healthy"
+      show(alert);
+      if (log) log.retry();
+    }
     runs.draw(described);
     refresh(group, groupCard(described, switchTo));
     refresh(top, summary(described, mayOperate && h("button", { id: "restart", onclick: restart }, "Restart")));
@@ -101,7 +106,7 @@ export async function role(main, { about: [name = ""], who }) {
     if (hasChanged([described.running, described.pending])) show(parameters, configuration(described));
   }
   await load();
-  const log = mayOperate && logCard(name, `${path}/logs`);
+  log = mayOperate && logCard(name, `${path}/logs`);
   show(main, top, alert, runs.element, group, log ? log.element : card("Log", empty("Only operators and administrators can read logs", who.deploys?.length > 0 && "A team can read the logs of its own application.")), parameters, bottom);
   const stopPolling = keepCurrent(main, load);
   return () => { stopPolling(); if (log) log.stop(); };

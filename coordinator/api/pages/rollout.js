@@ -7,6 +7,7 @@ import { h, perFrame, refresh, show } from "./dom.js";
 import { bySite, stateOf, watchFleet } from "./fleet.js";
 import { live } from "./live.js";
 import { unconvergedCard } from "./overview.js";
+import { preparedNotices } from "./prepared_notices.js";
 import { revisionNumber } from "./servers.js";
 import { sortableTable } from "./table.js";
 import { ORDER } from "./tables.js";
@@ -57,10 +58,10 @@ export function rollout(main, { who }) {
     lastStages = stages;
     draw();
   }, true);
-  const activate = activation(who, current.load);
+  const [activate, notices] = [activation(who, current.load), preparedNotices(who)];
   const fleet = watchFleet({}, draw);
   const unlisten = live.listen(draw);
   siteCard.hidden = true;
-  show(main, heading("Rollout", { actions: linkButton("History", "#/history") }), alert, top, activate.element, siteCard, bottom);
-  return () => { current.stop(); activate.stop(); fleet.stop(); unlisten(); draw.cancel(); };
+  show(main, heading("Rollout", { actions: linkButton("History", "#/history") }), alert, notices.element, top, activate.element, siteCard, bottom);
+  return () => { current.stop(); activate.stop(); notices.stop(); fleet.stop(); unlisten(); draw.cancel(); };
 }

@@ -7,9 +7,10 @@ import { startChoice } from "./forecast.js";
 const PREPARED = "tiercast.prepared";
 
 // The coordinator takes rollout options only at the activation, so the browser keeps those of a prepared revision.
+// The choice to replace a rollout concerns only the one that is in progress now.
 export function keepForActivation({ version, digest }, inputs) {
   try {
-    localStorage.setItem(PREPARED, JSON.stringify({ revision: version[1], digest, inputs }));
+    localStorage.setItem(PREPARED, JSON.stringify({ revision: version[1], digest, inputs: { ...inputs, replace: false } }));
   } catch { /* the activation then says that it does not know the options */ }
 }
 

@@ -21,7 +21,7 @@ export function selectionOf(kind, who, listed) {
     const names = [...new Set(roles.map(({ role }) => role))];
     if (!names.length) throw { detail: `The selected ${kind}s have no programs to restart` };
     const question = `${count(names.length, "role")} will be restarted, one at a time: ${listing(names, names.length, 10)}.${kind === "role" ? "" : " Jobs and Tiercast's own roles are left out."}`;
-    if (await confirmed(question, "Restart", names.length === 1 ? names[0] : String(names.length))) await restarter.start(roles);
+    if (await confirmed(question, "Restart", ...(names.length === 1 ? names : [String(names.length), "the number of roles"]))) await restarter.start(roles);
   };
   const all = h("input", { type: "checkbox", onchange: () => {
     ticked.clear();

@@ -44,7 +44,7 @@ export function settingsCard(prefix, mayWrite, alert, writes, reload) {
       const urgent = urgentChoice();
       if (!await asked(["This sets ", h("code", {}, name), " to ", code(value), ` ${await whomItReaches(key, latestSchema)}.`, urgent.element], "Change")) return;
       const result = await writes.submit({ key, revision: item?.mod_revision ?? 0, value, lease: item?.lease, urgent: urgent.input.checked });
-      if (result === "conflict") throw { detail: "Somebody else has changed the key, so nothing was saved", hint: "Check the current value first." };
+      if (result === "conflict") throw { detail: "The key has changed in the meantime, so nothing was saved", hint: "Check the current value first." };
     }, reload);
     const hasChooser = choices.length > 0 && (!item || (choice !== null && !item.is_secret));
     const unset = () => quiet(!isStorable ? "From a secret or the environment" : bySite ?? (setting.type.includes("object") ? "Unset, or in its subfolder" : "Unset"));

@@ -19,11 +19,12 @@ function folderSection(site, folder, readers, listed) {
     programs.length > 0 ? programTable(`Programs that read ${name}`, programs, folder) : h("p", { class: "quiet" }, "No program is reporting.")];
 }
 
-// The card appears only if the site has a folder that the user may read.
-export function siteSettings(site, who) {
-  const element = h("div", {});
+// The card appears only if the site has a folder that the user may read. `changed` gets the programs that reject their settings.
+export function siteSettings(site, who, changed) {
+  const [element, rejecting] = [h("div", {}), new Map()];
   async function sections(prefix) {
     const listed = await get(`${KV}/readers`, { prefix, site });
+    rejecting.set(prefix, listed.readers.filter(({ state, server }) => server && state === "rejected"));
     const published = listed.folders ?? [];
     const byFolder = Map.groupBy(listed.readers, (one) => published.findLast((folder) => one.prefix.startsWith(folder)) ?? one.prefix);
     const folders = [...new Set([...published, ...byFolder.keys()])].sort();
@@ -31,6 +32,7 @@ export function siteSettings(site, who) {
   }
   async function draw() {
     const found = (await Promise.all(keyFolders(who).map(sections))).filter(Boolean);
+    changed([...rejecting.values()].flat());
     return found.length > 0 && card("Settings", h("div", { class: "delivery" }, found));
   }
   const load = async () => refresh(element, await draw().catch((problem) => !["not_allowed", "not_found", "usage"].includes(problem.code) && trouble(problem)));

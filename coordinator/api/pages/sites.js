@@ -2,7 +2,7 @@
 
 import { CFG, get } from "./api.js";
 import { banner, card, empty, facts, filters, heading, linkButton, textInput, trouble } from "./components.js";
-import { h, keepInAddress, perFrame, refresh, show } from "./dom.js";
+import { changeDetector, h, keepInAddress, perFrame, refresh, show } from "./dom.js";
 import { eventList } from "./events.js";
 import { failureBanner } from "./failures.js";
 import { bySite, stateOf, watchFleet } from "./fleet.js";
@@ -80,17 +80,37 @@ export function sites(main, { query, who }) {
   return () => { fleet.stop(); selection?.stop(); draw.cancel(); clearTimeout(timer); };
 }
 
+// The list of programs shows a rejection at once, whereas a server reports it only with its next acknowledgement.
+function withRejections(server, rejecting) {
+  const own = rejecting.filter((one) => one.server === server.server);
+  if (!own.length || server.old_settings.length > 0) return server;
+  const causes = [...new Set(own.map(({ role, program }) => `${role || program} has rejected its current settings`))];
+  return { ...server, old_settings: causes };
+}
+
+// A site whose servers have converged still needs attention if its programs run with old settings.
+const siteBadge = ({ state, oldSettings }) => (state === "converged" && oldSettings.length > 0 ? badge("outdated", "old settings") : badge(state));
+
 export function site(main, { about: [name = ""], who }) {
   const [top, history] = [h("div", {}), h("div", {})];
   const list = serverTable(empty("This site has no servers", "Check the name, or add servers to the site in the document."), { withSite: false });
-  const [roles, settings] = [roleList({ site: name }, who), siteSettings(name, who)];
-  let past = [];
+  let [past, rejecting] = [[], []];
+  const hasRejected = ({ role, server, state }) => state === "ready" && rejecting.some((one) => one.role === role && one.server === server);
+  const roles = roleList({ site: name }, who, (all) => all.map((role) => (hasRejected(role) ? { ...role, state: "outdated", reason: role.reason || "Has rejected its current settings" } : role)));
+  const hasChanged = changeDetector();
+  const settings = siteSettings(name, who, (programs) => {
+    rejecting = programs;
+    if (!hasChanged(programs.map(({ server, role, program }) => [server, role, program]))) return;
+    fleet.reloadSoon();
+    roles.draw();
+    draw();
+  });
 
   const draw = perFrame(() => {
-    const servers = fleet.servers();
+    const servers = fleet.servers().map((server) => withRejections(server, rejecting));
     const [about, labels] = [servers.length > 0 && summary(name, servers), fleet.siteLabels.get(name)];
     const { releases = [], window, pending_window: pending, owes = "" } = fleet.siteDetails.get(name) ?? {};
-    refresh(top, heading(name, { trail: [["Sites", "#/sites"]], state: about && badge(about.state), actions: linkButton("Show on the map", `#/servers?site=${encodeURIComponent(name)}`) }),
+    refresh(top, heading(name, { trail: [["Sites", "#/sites"]], state: about && siteBadge(about), actions: linkButton("Show on the map", `#/servers?site=${encodeURIComponent(name)}`) }),
       fleet.problem && trouble(fleet.problem), failureBanner(servers), about && about.oldSettings.length > 0 && banner("warn", "This site has old settings", about.oldSettings),
       about && card("", facts([["Ready servers", about.ready], ["Revision", about.revisions], ["Active revision", live.state && `r${live.state.version[1]}`], ["Release", releases.join(", ")], ["Contact", about.contact],
         ["Maintenance window", windowFact(window)], ["Pending restart", owes], ["Window of the pending restart", pending?.periods !== window?.periods && windowFact(pending)], ["Labels", labels && labelChips(labels)]])));

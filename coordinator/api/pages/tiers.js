@@ -6,7 +6,7 @@ import { h, show } from "./dom.js";
 import { everyone, live } from "./live.js";
 import { coloured, mark, sheet, shortened } from "./map.js";
 import { started } from "./server.js";
-import { count, look, revisionsByApplication, revisionsOf, serverState, time } from "./words.js";
+import { count, duration, look, revisionsByApplication, revisionsOf, serverState, time } from "./words.js";
 
 const SIZE = 11;
 const STEP = SIZE + 3;
@@ -185,8 +185,8 @@ export function tiers(main, { who: { central } }) {
     const seen = await get(`${CFG}/rollouts/${encodeURIComponent(rollout.id)}/trace`).catch(() => null);
     if (!seen) return;
     sites.clear();
-    for (const one of seen.sites) if (one.ready) sites.set(one.site, `ready in ${[...new Set([one.first_ms, one.last_ms].map(Math.round))].join("–")} ms`);
-    show(when, `Revision ${seen.version[1]} was published at `, time(seen.started), `. The last acknowledgement arrived ${Math.round(seen.total_ms).toLocaleString("en")} ms after the request.`);
+    for (const one of seen.sites) if (one.ready) sites.set(one.site, `ready in ${[...new Set([one.first_ms, one.last_ms].map(duration))].join(" to ")}`);
+    show(when, `Revision ${seen.version[1]} was published at `, time(seen.started), `. The last acknowledgement arrived ${duration(seen.total_ms)} after the request.`);
     soon();
   };
   async function load() {

@@ -106,6 +106,14 @@ export function age(seconds) {
   return `${Math.round(seconds / 86400)} days`;
 }
 
+// Unlike `age`, this keeps the precision of a measurement, as in `420 ms`, `2.5 s` or `6 min 31 s`.
+export function duration(ms) {
+  if (ms < 999.5) return `${ms < 10 ? ms.toFixed(1) : Math.round(ms)} ms`;
+  const seconds = Math.round(ms / 1000);
+  if (seconds < 60) return `${(ms / 1000).toFixed(1)} s`;
+  return seconds < 7200 ? `${Math.floor(seconds / 60)} min ${seconds % 60} s` : age(seconds);
+}
+
 // Displays the time since a moment in milliseconds. `tick` updates all such durations within an element.
 export function lasting(since) {
   return h("span", { "data-since": Math.round(since) }, age((Date.now() - since) / 1000));

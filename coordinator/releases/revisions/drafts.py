@@ -234,6 +234,8 @@ def _revision(
 ) -> base.RevisionView:
     version = names.Version(record.generation, record.revision)
     staged = _renumbered_rollout(ctx, version)
+    entries = [one for one in ctx.state.rollouts.values() if one.version == version]
+    others = (one.discarded_by for one in entries if one.discarded_by not in {"", record.author})
     return base.RevisionView(
         version=version,
         state=_state(ctx, version),
@@ -250,8 +252,9 @@ def _revision(
         continues_in=staged.version.revision if staged else 0,
         first_revision=release_names.first_revision(ctx, record.revision),
         activated_as=release_names.activated_as(ctx, record.revision),
-        replaced=any(one.is_replaced for one in ctx.state.rollouts.values() if one.version == version),
-        outcome_of=max((one.outcome_of for one in ctx.state.rollouts.values() if one.version == version), default=0),
+        replaced=any(one.is_replaced for one in entries),
+        outcome_of=max((one.outcome_of for one in entries), default=0),
+        discarded_by=next(others, msgspec.UNSET),
     )
 
 

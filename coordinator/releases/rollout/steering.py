@@ -496,8 +496,9 @@ def _check_confirm_deadline(ctx: context.RequestContext, record: Record) -> None
 
 
 async def withdraw(ctx: context.RequestContext, caller: context.Caller, request: prepare.Withdraw) -> prepare.Withdrawn:
-    """Withdraw the prepared revision. Its number is never used again. Raises `NotFoundError` if no revision is
-    prepared, and `ConflictError` if another revision is prepared or its rollout is in progress.
+    """Withdraw the prepared revision. Its number is never used again, and that of another account stays in the history.
+    Raises `NotFoundError` if no revision is prepared, and `ConflictError` if another revision is prepared or its
+    rollout is in progress.
     """
     digest = idempotency.digest(caller, request)
     async with ctx.lock_for_change():
@@ -518,6 +519,8 @@ async def withdraw(ctx: context.RequestContext, caller: context.Caller, request:
         txn = transaction.Transaction(ctx, caller, digest)
         txn.remember(names.Version(prepared.generation, prepared.revision), prepared.digest)
         txn.detail = f"revision {prepared.revision} withdrawn"
+        if prepared.author != caller.name:
+            txn.keep_discarded_revision(prepared, is_replaced=False)
         txn.withdraw()
         await txn.commit()
         return prepare.Withdrawn(prepared.revision)

@@ -453,6 +453,7 @@ async def _plan(caller: context.Caller, part: routing.ReleasePart, arguments: ba
         applications=change.applications,
         overwrites=overwrites.unconfirmed(proposal),
         obstacles=guarded.obstacles or msgspec.UNSET,
+        replaces=overwrites.list_replaced(ctx, proposal) or msgspec.UNSET,
     )
     if migration is not None and proposal.migration_steps:
         opens = conditions.opens_all_windows(proposal.policy)

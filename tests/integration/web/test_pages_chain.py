@@ -70,6 +70,7 @@ async def roll_out_and_abort(person, text):
     await expect(page.locator(".sides .added").first).to_contain_text("access_log on;")
     await page.get_by_role("button", name="Prepare").click()
     await page.get_by_role("button", name="Withdraw").click()
+    await page.get_by_role("dialog").get_by_role("button", name="Withdraw").click()
     await expect(page.get_by_role("button", name="Withdraw")).to_have_count(0)
     await person.go("change")
     await page.get_by_label("Files to upload").set_input_files({"name": "c.yaml", "mimeType": "", "buffer": changed})

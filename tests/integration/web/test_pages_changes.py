@@ -323,7 +323,7 @@ async def test_what_a_change_takes_away_is_confirmed_by_its_number_which_is_then
             await expect(dialog).to_contain_text("This removes the site north, 3 servers and 2 roles.")
             await dialog.get_by_role("textbox").fill("41")
             await expect(dialog.get_by_role("button").first).to_be_disabled()
-            await dialog.get_by_role("textbox").fill("5")
+            await dialog.get_by_label("Type 5 (the number of removals) to confirm").fill("5")
             await page.keyboard.press("Enter")
             assert (await person.sent(verb))["allow_removals"] == 5, where
         await person.go("history")

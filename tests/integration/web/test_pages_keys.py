@@ -226,3 +226,46 @@ async def test_a_saved_value_is_reported_even_if_it_cannot_be_read_again(keys):
         await keys.expect("The key was saved")
     assert (await keys.get("unreadable"))["value"] == "second"
     keys.person.wrong.clear()  # the browser logs the failed request
+
+
+async def test_a_deletion_says_whether_the_value_can_be_restored(keys):
+    for key, text in (("plain", "its value cannot be restored"), ("flags/kept", "You can restore its value")):
+        await keys.put(key, "1")
+        await keys.person.go(f"key/{key}")
+        await expect(keys.page.get_by_role("heading", level=1)).to_contain_text(key)
+        await keys.click("Delete")
+        await expect(keys.page.get_by_role("dialog")).to_contain_text(text)
+        await keys.click("Cancel")
+
+
+async def test_a_write_whose_response_is_lost_is_reported_as_saved_and_takes_effect_once(keys):
+    async def lose_response(route):
+        await route.fetch()
+        await route.abort()
+
+    await keys.put("lost", "old")
+    await keys.edit("lost", "old", "new")
+    await keys.page.route("**/kv/staged", lose_response, times=1)
+    await keys.click("Save")
+    await keys.expect("The key was saved")
+    await expect(keys.page.get_by_role("textbox", name="Value")).to_have_count(0)
+    assert [(await keys.get("lost"))[field] for field in ("value", "version")] == ["new", 2]
+    keys.person.wrong.clear()  # the browser logs the failed request
+
+
+@pytest.mark.parametrize("address", ["key/expiring?edit", "keys?folder=expiring/"])
+async def test_the_text_of_a_key_is_still_there_after_the_login_has_expired(keys, address):
+    page, field = keys.page, keys.page.get_by_role("textbox", name="Value")
+    await keys.put("expiring", "old")
+    await page.goto("about:blank")
+    await keys.person.go(address)
+    await field.fill("unsaved")
+    await page.context.clear_cookies()
+    await expect(page.get_by_text("Your session has ended")).to_be_visible()
+    await page.get_by_label("Name").fill("ada")
+    await page.get_by_label("Password").fill("secret words")
+    await keys.click("Log in")
+    await expect(field).to_have_value("unsaved")
+    await page.get_by_role("link", name="Servers", exact=True).click()
+    await keys.click("Discard edits")
+    keys.person.wrong.clear()  # the browser logs the denied requests

@@ -25,6 +25,7 @@ SOURCE = simulated_chain.source(2).replace(
     "  backup:\n    type: job",
 )
 NEXT = SOURCE.replace('version: "1"', 'version: "2"')
+OTHER_TAX = SOURCE.replace('tax: "19"', 'tax: "20"')
 
 
 @pytest.fixture(scope="module")
@@ -70,9 +71,17 @@ async def token_of(chain, name, *scopes):
     return (await chain.call(Verb.TOKEN_CREATE, people.CreateToken(name=name, scopes=scopes)))["token"]
 
 
-async def prepare_as_bob(chain, text, message=""):
+async def stage_as_bob(chain):
+    source = base.Source(files=(base.File("c.yaml", NEXT),))
+    request = base.Apply(source=source, message="new shop", overwrite=True, stages=("site:b001", "rest"), stage_s=3600)
+    code, applied = await chain.world.ask(chain.mic, Verb.APPLY, request, token=await token_of(chain, "bob"))
+    assert code == "", applied
+    return applied["version"][1]
+
+
+async def prepare_as(chain, name, text, message=""):
     request = base.Apply(source=base.Source(files=(base.File("c.yaml", text),)), message=message, overwrite=True)
-    code, prepared = await chain.world.ask(chain.mic, Verb.PREPARE, request, token=await token_of(chain, "bob"))
+    code, prepared = await chain.world.ask(chain.mic, Verb.PREPARE, request, token=await token_of(chain, name))
     assert code == "", prepared
     return prepared["version"][1]
 
@@ -96,19 +105,23 @@ async def test_options_and_message_stay_with_the_draft_and_apply_to_its_activati
     await expect(page.get_by_role("table", name="Restarts").get_by_role("row").last).to_contain_text("in stage rest")
     await expect(field).to_have_value("site:b001, rest")
     assert await person.violations() == []
+    await field.fill("site:b002, rest")
+    await person.go("history")
+    await person.go("rollout")
+    await expect(field).to_have_value("site:b002, rest")
     await button(page, "Apply").click()
     await expect(page.get_by_role("heading", name="Activate revision")).to_have_count(0)
     record = chain.mic.ctx.state.latest_rollout.in_progress
-    assert (record.policy.stages, record.message) == (("site:b001", "rest"), HOSTILE)
+    assert (record.policy.stages, record.message) == (("site:b002", "rest"), HOSTILE)
     assert person.wrong == []
 
 
 async def test_the_prepared_revision_of_another_account_is_replaced_only_after_a_question(chain, person):
-    page, number = person.page, await prepare_as_bob(chain, NEXT, HOSTILE)
+    page, number = person.page, await prepare_as(chain, "bob", NEXT, HOSTILE)
     await person.go("rollout")
     await expect(page.get_by_text("This revision was prepared elsewhere")).to_be_visible()
     await person.go("change")
-    await upload(page, SOURCE.replace('tax: "19"', 'tax: "20"'))
+    await upload(page, OTHER_TAX)
     await button(page, "Plan").click()
     await button(page, "Apply").click()
     await expect(page.get_by_role("dialog")).to_contain_text(f"the prepared revision {number} by bob ({HOSTILE})")
@@ -117,11 +130,120 @@ async def test_the_prepared_revision_of_another_account_is_replaced_only_after_a
     await person.go(f"revision/{number}")
     await expect(page.locator(".heading")).to_contain_text("replaced")
     await expect(page.get_by_label("Text of c.yaml")).to_contain_text('version: "2"')
-    later = await prepare_as_bob(chain, NEXT)
+    later = await prepare_as(chain, "bob", NEXT)
     await person.go("revision/2")
     await page.get_by_role("button", name="Roll back to revision").click()
     await expect(page.get_by_role("dialog")).to_contain_text(f"the prepared revision {later} by bob would be replaced")
     await chain.call(Verb.WITHDRAW, kv.Nothing())
+
+
+async def test_change_shows_the_own_prepared_revision_and_asks_before_it_is_replaced(chain, person):
+    page, dialog = person.page, person.page.get_by_role("dialog")
+    number = await prepare_as(chain, "ada", NEXT, HOSTILE)
+    await person.go("change")
+    await expect(page.get_by_text(f"The revision {number} ({HOSTILE}) by ada is prepared")).to_be_visible()
+    await button(page, f"Edit revision {number}").click()
+    await expect(page.get_by_label("Text of c.yaml")).to_contain_text('version: "2"')
+    await upload(page, OTHER_TAX)
+    await button(dialog, "Discard edits").click()
+    await expect(page.get_by_label("Text of c.yaml")).to_contain_text('version: "1"')
+    await button(page, "Plan").click()
+    await button(page, "Prepare").click()
+    await expect(dialog).to_contain_text(f"This change replaces the prepared revision {number} by ada")
+    assert chain.mic.ctx.state.prepared.record.revision == number
+    await button(dialog, "Replace").click()
+    await expect(page.get_by_role("heading", name=f"Activate revision {number + 1}")).to_be_visible()
+    await person.go(f"revision/{number}")
+    await expect(page.get_by_role("term")).to_contain_text(["Created"])
+    await expect(page.get_by_role("term").filter(has_text="Applied")).to_have_count(0)
+    await chain.call(Verb.WITHDRAW, kv.Nothing())
+
+
+async def test_withdrawing_a_colleagues_revision_needs_an_answer_and_its_author_gets_a_notice(chain, person):
+    page, dialog = person.page, person.page.get_by_role("dialog")
+    number = await prepare_as(chain, "bob", NEXT, HOSTILE)
+    await person.go("rollout")
+    await button(page, "Withdraw").click()
+    await expect(dialog).to_contain_text(f"the prepared revision {number} by bob ({HOSTILE})")
+    await button(dialog, "Withdraw").click()
+    await expect(button(page, "Withdraw")).to_have_count(0)
+    await chain.apply(OTHER_TAX, at_once=True)  # would delete a revision that its own author has withdrawn
+    await button(page, "Log out").click()
+    await expect(button(page, "Log in")).to_be_visible()
+    await person.login("bob")
+    notice = page.locator(".banner", has_text=f"ada has withdrawn your prepared revision {number}")
+    await notice.get_by_role("link", name="Show the revision").click()
+    await expect(page.get_by_label("Text of c.yaml")).to_contain_text('version: "2"')
+    await person.go("rollout")
+    await button(notice, "Dismiss").click()
+    await expect(notice).to_have_count(0)
+
+
+async def test_a_plan_names_the_release_that_it_replaces_and_gives_its_advice_in_the_terms_of_the_page(chain, person):
+    page, dialog = person.page, person.page.get_by_role("dialog")
+    number = await stage_as_bob(chain)
+    await person.go("change")
+    await upload(page, SOURCE.replace('version: "1"', 'version: "3"'))
+    await button(page, "Plan").click()
+    await expect(page.locator(".banner", has_text="with \u201cReplace the rollout in progress\u201d")).to_be_visible()
+    await expect(page.locator(".banner", has_text="--")).to_have_count(0)
+    await page.get_by_text("Rollout options").click()
+    await page.get_by_label("Replace the rollout in progress").check()
+    await button(page, "Plan").click()
+    replacement = f"This change replaces the staged rollout of revision {number} by bob (new shop)"
+    await expect(page.get_by_text(replacement)).to_be_visible()
+    await button(page, "Apply").click()
+    await expect(dialog).to_contain_text(replacement)
+    await button(dialog, "Replace").click()
+    await expect(page.get_by_role("heading", level=1)).to_have_text("Rollout")
+
+
+async def test_the_history_keeps_the_author_of_a_release_that_an_urgent_change_has_passed(chain, person):
+    number = await stage_as_bob(chain)
+    await chain.apply(NEXT.replace('tax: "7"', 'tax: "8"'), urgent=True)
+    await person.go("history")
+    for revision, author in ((number, "bob"), (number + 1, "ada"), (number + 2, "bob")):
+        row = person.page.get_by_role("row").filter(has=person.page.get_by_label(f"Compare revision {revision}"))
+        await expect(row.locator("[data-label=Author]")).to_have_text(author)
+
+
+async def test_the_audit_log_finds_operations_by_a_part_of_their_name(chain, person):
+    await chain.call(Verb.SECRET_PUT, secrets.Put(name="audited", value=b"1"))
+    for text in ("secrets", "Secret", "secrets.put"):
+        await person.go(f"audit?verb={text}")
+        await expect(person.page.get_by_role("searchbox", name="Operation")).to_have_value(text)
+        await expect(person.page.get_by_role("row").filter(has_text="audited")).to_contain_text("secrets.put")
+        await expect(person.page.get_by_role("cell", name="cfg.apply")).to_have_count(0)
+
+
+async def test_a_role_that_is_back_no_longer_shows_that_it_was_offline(chain, person):
+    page = person.page
+    with offline(chain, "b002"):
+        await person.go("role/shop-b002-a")
+        await button(page, "Restart").click()
+        await confirm(page, "shop-b002-a")
+        await expect(page.locator(".banner.bad")).to_contain_text("offline")
+    chain.report()
+    await expect(page.locator(".heading")).to_contain_text("healthy")
+    await expect(page.locator(".banner.bad")).to_have_count(0)
+
+
+async def test_advice_and_durations_are_worded_for_the_pages(person):
+    advice = {
+        "this overwrites the work of bob; to confirm, add --overwrite": "this overwrites the work of bob",
+        "to pass it, add `--urgent`": "to pass it, choose <Urgent>",
+        "pass --window '22:00-05:00', or --now": "set <Maintenance window> to '22:00-05:00', or <Ignore the schedule>",
+        "--now drops the stages": "<Ignore the schedule> drops the stages",
+        "add `--strand b1` to continue": "use the command line with `--strand b1` to continue",
+        "run `tiercast rollout abort`": "click <Undo> on the Rollout page",
+        "run `tiercast apply FILES --stages 1,rest`": "run `tiercast apply FILES --stages 1,rest`",
+        "till --now has exited": "till --now has exited",
+    }
+    call = "async ([file, name, values]) => values.map((await import(`/pages/${file}.js`))[name])"
+    reworded = await person.page.evaluate(call, ["advice", "forThePages", list(advice)])
+    assert [one.replace("\u201c", "<").replace("\u201d", ">") for one in reworded] == list(advice.values())
+    durations = await person.page.evaluate(call, ["words", "duration", [2.34, 420, 2_500, 391_255]])
+    assert durations == ["2.3 ms", "420 ms", "2.5 s", "6 min 31 s"]
 
 
 async def test_an_upload_a_discard_and_a_logout_ask_before_edits_are_lost(person):
@@ -151,7 +273,7 @@ async def test_a_plan_does_not_promise_a_change_that_would_be_refused(chain, per
     await expect(page.get_by_text("This change cannot be applied now")).to_be_visible()
     await expect(apply).to_be_disabled()
     await chain.call(Verb.THAW, holds.Thaw(site="b001"))
-    await chain.apply(SOURCE.replace('tax: "19"', 'tax: "20"'))
+    await chain.apply(OTHER_TAX)
     await expect(button(page, "Keep my text")).to_be_visible()
     await button(page, "Plan").click()
     await expect(page.get_by_text("Another revision has become active")).to_be_visible()

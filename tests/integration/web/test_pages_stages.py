@@ -176,6 +176,39 @@ async def test_a_question_names_the_sites_that_override_the_key(folder):
     await folder.expect("except at b002, b003")
 
 
+@pytest.mark.parametrize(
+    ("sites", "is_urgent", "outcome"),
+    [(BRANCHES, False, "no effect on any reporting program"), (BRANCHES[1:], True, "and 1 program has accepted")],
+)
+async def test_the_programs_of_a_site_that_overrides_a_key_do_not_count_as_having_accepted_it(
+    folder, sites, is_urgent, outcome
+):
+    await folder.open({site: {"tax": "7"} for site in sites})
+    await folder.save("tax", "20", is_urgent=is_urgent)
+    await expect(folder.outcome).to_contain_text(outcome)
+    await expect(folder.outcome).to_contain_text(f"no effect at {', '.join(sites)}")
+
+
+async def test_an_edit_that_was_written_but_has_failed_does_not_count_as_unsaved(folder):
+    async def keep_failed_values(route):
+        await route.continue_(post_data=route.request.post_data_json | {"stages": [], "auto_revert": False})
+
+    await folder.open()
+    await folder.page.route("**/kv/staged", keep_failed_values, times=1)
+    await folder.save("tax", WRONG)
+    await expect(folder.outcome).to_contain_text("was written, but has failed")
+    await expect(folder.page.get_by_role("textbox", name="Value")).to_have_count(0)
+
+
+async def test_a_site_shows_old_settings_as_soon_as_a_program_rejects_the_new_ones(folder):
+    await folder.open()
+    await folder.put(f"{folder.tills.folder}tax", WRONG)
+    await folder.expect_soon("0 of 3 use")
+    await folder.person.go("site/b001")
+    await folder.expect("till has rejected its current settings")
+    await expect(folder.page.locator(".heading .state")).to_contain_text("old settings")
+
+
 async def test_a_required_setting_cannot_be_deleted_and_is_flagged_if_it_is_missing(folder):
     await folder.open()
     key = f"/kv/{folder.tills.folder}tax"

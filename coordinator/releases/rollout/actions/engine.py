@@ -368,7 +368,7 @@ async def _restage_with_new_revision(
         staged, diff.difference, txn.state.document, staged.document, ctx.catalogue
     )
     await txn.prepare(
-        transaction.NewRevision(staged, difference, record.message),
+        transaction.NewRevision(staged, difference, record.message, author=record.author),
         early=renumbering.stable_canary_selection(early, record),
         window=conditions.with_changes(txn.state, changes),
     )

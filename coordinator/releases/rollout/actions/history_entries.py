@@ -89,8 +89,10 @@ def with_outcome(
             yield msgspec.structs.replace(item, overtaken=outcome, outcome_of=outcome_of)
 
 
-def of_replaced_revision(rollout: names.RolloutId, prepared: objects.Record) -> records.Rollout:
-    """Return the entry of a prepared revision that another one has replaced before any server ran it."""
+def of_discarded_revision(
+    rollout: names.RolloutId, prepared: objects.Record, account: str, *, is_replaced: bool
+) -> records.Rollout:
+    """Return the entry of a prepared revision that an account has replaced or withdrawn before any server ran it."""
     return records.Rollout(
         rollout,
         names.Version(prepared.generation, prepared.revision),
@@ -102,7 +104,8 @@ def of_replaced_revision(rollout: names.RolloutId, prepared: objects.Record) -> 
         author=prepared.author,
         state=convergence.RolloutState.ABORTED,
         implies_keep=False,
-        is_replaced=True,
+        is_replaced=is_replaced,
+        discarded_by=account,
     )
 
 

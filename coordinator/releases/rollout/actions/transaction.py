@@ -66,6 +66,8 @@ class NewRevision(msgspec.Struct, frozen=True):
     difference: diff.Difference
     message: str
     requester: str = ""
+    author: str = ""
+    """The author of the staged release that the revision continues. Otherwise, the caller is the author."""
 
 
 class Transaction:
@@ -376,7 +378,7 @@ class Transaction:
             self.state.content.digest,
             document.digest,
             len(document.body),
-            caller.name,
+            revision.author or caller.name,
             revision.message or ("" if prepared is None else prepared.message),
             ctx.clock.wall(),
             revision.requester or ("" if prepared is None else prepared.requester),
@@ -385,7 +387,8 @@ class Transaction:
         self._update(records={**self.state.records, record.revision: record})
         self._differences[record.revision] = revision.difference
         self._documents[record.digest] = document
-        self._keep_replaced_revision(record.revision)
+        if (replaced := ctx.root.state.merely_prepared) and replaced.revision != record.revision:
+            self.keep_discarded_revision(replaced, is_replaced=True)
         staged = [one.version.revision for one in write_back.other_tracks_staged_rollouts(ctx)]
         forgotten, self.state = state.delete_withdrawn_revisions(
             self.state, self.state.version.revision, record.revision, staged
@@ -407,15 +410,14 @@ class Transaction:
             )
         return signed, summary
 
-    def _keep_replaced_revision(self, new: int) -> None:
-        """If the revision `new` replaces a prepared one, keep that in the history like an aborted release."""
-        prepared = self.ctx.root.state.merely_prepared
-        if prepared is None or prepared.revision == new:
-            return
+    def keep_discarded_revision(self, prepared: objects.Record, *, is_replaced: bool) -> None:
+        """Keep a prepared revision that the caller replaces or withdraws in the history, like an aborted release."""
+        assert self.caller is not None
         version = names.Version(prepared.generation, prepared.revision)
         if all(one.version != version for one in self.state.rollouts.values()):
             rollout = strategy.new_rollout_id(self.ctx, prepared.revision)
-            self.add_to_history(history_entries.of_replaced_revision(rollout, prepared))
+            entry = history_entries.of_discarded_revision(rollout, prepared, self.caller.name, is_replaced=is_replaced)
+            self.add_to_history(entry)
 
     def _history_entry(self, rollout: names.RolloutId, version: names.Version, digest: names.Digest) -> records.Rollout:
         expanded = self.state.expanded
@@ -549,7 +551,10 @@ class Transaction:
             )
         self._update(prepared=None)
         self._documents[document.digest] = document  # the revision gets a new number, even for the same document
-        signed, _ = await self._store(NewRevision(document, difference, write_back.message(staged.values())))
+        author = max(staged.values(), key=lambda record: record.first_version).author
+        signed, _ = await self._store(
+            NewRevision(document, difference, write_back.message(staged.values()), author=author)
+        )
         prepared = state.Prepared(signed.content, document.body)
         renumbered = {
             name: renumbering.renumber_staged_rollout(

@@ -7,8 +7,9 @@ from collections.abc import Iterable, Mapping
 
 from coordinator.auth import sso
 from coordinator.releases.revisions import document_source, plan
+from coordinator.releases.rollout.planning import guards
 from coordinator.releases.rollout.rules.policy import Kind
-from coordinator.releases.rollout.tracks import composition, request, scopes
+from coordinator.releases.rollout.tracks import composition, request, routing, scopes
 from coordinator.request import context
 from tiercast import errors
 from tiercast.api import base
@@ -33,10 +34,27 @@ def find(
     ]
     prepared = ctx.root.state.merely_prepared
     if prepared and prepared.author != caller.name and not change.has_prepared_document:
-        suffix = f" ({prepared.message})" if prepared.message else ""
-        message = f"the prepared revision {prepared.revision} by {prepared.author}{suffix} would be replaced"
+        message = f"{_describe_prepared(prepared)} would be replaced"
         found.append(base.Overwrite(prepared.author, message, is_prepared=True))
     return tuple(found)
+
+
+def list_replaced(ctx: context.RequestContext, proposal: request.Proposal) -> tuple[str, ...]:
+    """Name the work that a change ends without a confirmation: the rollouts that it is told to replace, and the
+    caller's own prepared revision.
+    """
+    change, prepared = proposal.request, ctx.root.state.merely_prepared
+    rollouts = (proposal.running, *routing.concurrent_rollouts(ctx, change.applications).values())
+    found = [guards.describe(one) for one in rollouts if one and change.options.replace]
+    is_kept = proposal.is_unchanged or change.has_prepared_document
+    if prepared and prepared.author == proposal.caller.name and not is_kept:
+        found.append(_describe_prepared(prepared))
+    return tuple(found)
+
+
+def _describe_prepared(prepared: objects.Record) -> str:
+    suffix = f" ({prepared.message})" if prepared.message else ""
+    return f"the prepared revision {prepared.revision} by {prepared.author}{suffix}"
 
 
 async def ended_trial(

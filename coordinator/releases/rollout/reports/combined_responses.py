@@ -39,6 +39,7 @@ def combine_plans(parts: Sequence[base.Planned], whole: base.Planned) -> base.Pl
         parts=tuple(parts),
         overwrites=tuple(dict.fromkeys(found for one in parts for found in one.overwrites)),
         obstacles=tuple(dict.fromkeys(found for one in parts for found in one.obstacles or ())) or msgspec.UNSET,
+        replaces=tuple(dict.fromkeys(found for one in parts for found in one.replaces or ())) or msgspec.UNSET,
     )
 
 
