@@ -20,6 +20,28 @@ make_files_private() {
     find "$place" -mindepth 1 -maxdepth 1 "$@" -user "$(id -u)" ! -type l -perm -060 -exec chmod g-rwx {} +
 }
 
+# Only root can read what root has written, and only root can give a file away.
+check_user() {
+    user=$(id -u)
+    [ "$user" != 0 ] || return 0
+    marker=$directory/identity
+    [ -x "$directory" ] || marker=$directory
+    if [ -d "$marker" ] && [ "$(stat -c %u "$marker")" = 0 ]; then
+        cat >&2 <<END
+error: $marker belongs to root, but the container runs as user $user
+  hint: run the container as root (--user 0), or run this command once as root, in a container with the same volumes:
+        chown -R $user $directory${app:+ $app}
+END
+        exit 64
+    fi
+    owner=${TIERCAST_APP_USER:-$user}
+    if [ -n "$app" ] && [ "${owner%%:*}" != "$user" ]; then
+        echo "error: TIERCAST_APP_USER is $owner, but the container runs as user $user" >&2
+        echo "  hint: run the application as user $user and unset the variable, or run this container as root" >&2
+        exit 64
+    fi
+}
+
 create_system() {
     # The data directory must be empty, so the contexts file moves there afterwards.
     contexts=$(mktemp -d)/contexts.yaml
@@ -84,6 +106,7 @@ keep_credentials() {
 }
 
 if [ "${1:-} ${2:-} ${3:-}" = "tiercast server run" ] && [ $# -eq 3 ]; then
+    check_user
     make_files_private "$directory" || true  # the server reports a missing directory itself
     if [ -n "$app" ]; then  # an application may read its certificate through a group
         make_files_private "$app" ! -name ca.pem ! -name cert.pem ! -name key.pem || true

@@ -45,6 +45,9 @@ COMMANDS: dict[str, CommandHelpEntry] = {
     "dev": CommandHelpEntry("keys", "tiercast_cli.local.dev.command:dev", "Run a server for development and tests"),
     "kv": CommandHelpEntry("keys", "tiercast_cli.keys.kv:kv", "Apply settings, and read, write, watch and lock keys"),
     "watch": CommandHelpEntry("keys", "", "Watch the configuration of the local server"),
+    "copy-exec": CommandHelpEntry(
+        "keys", "tiercast_cli.local.exec_copy:copy_exec", "Copy `kv exec` into a directory, for another container"
+    ),
     "python": CommandHelpEntry("keys", "tiercast_cli.python:python", "Run a Python program that uses the client"),
     "status": CommandHelpEntry(
         "daily", "tiercast_cli.status.status:status", "Show whether all servers run the active revision"

@@ -1,6 +1,6 @@
 # A cluster of three members. Create the shared secret, and start them:
 #
-#   openssl rand -hex 32 > members.secret
+#   openssl rand -hex 32 > members.secret    # user 10001 must be able to read the file
 #   docker compose up --detach
 name: tiercast-cluster
 

@@ -1,11 +1,10 @@
-# Tiercast and an application that uses it. Start both with `docker compose up`.
+# Tiercast and an application that uses it. Run `make dist` in the checkout, and then `docker compose up` here.
 services:
   tiercast:
     build: ../..
     hostname: tiercast
     environment:
       TIERCAST_APP_DIR: /credentials     # receives the application's token and certificate
-      TIERCAST_APP_USER: "1000"          # the user ID of the application
     volumes:
       - data:/var/lib/tiercast
       - credentials:/credentials
@@ -23,7 +22,7 @@ services:
     build:
       context: ../..
       dockerfile: examples/compose/app.Dockerfile
-    user: "1000"
+    user: "10001"                        # the user of Tiercast, who owns the credentials
     environment:
       TIERCAST_CONTEXT_FILE: /credentials/contexts.yaml
     volumes:

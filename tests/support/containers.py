@@ -74,9 +74,12 @@ class Podman:
         assert done.returncode == 0, done.stderr
         return done.stdout.strip()
 
-    def import_image(self, root, name, variables=("PATH=/usr/bin:/bin",)):
-        """Create an image from BusyBox, this machine's glibc and the files in `root`, which are then deleted."""
-        _add_busybox_and_glibc(root)
+    def import_image(self, root, name, variables=("PATH=/usr/bin:/bin",), *, is_bare=False):
+        """Create an image from BusyBox, this machine's glibc and the files in `root`, which are then deleted. A bare
+        image has only those files.
+        """
+        if not is_bare:
+            _add_busybox_and_glibc(root)
         subprocess.run(["chmod", "-R", "a+rX", root], check=True)
         subprocess.run(["tar", "-C", root, "-cf", root.with_suffix(".tar"), "."], check=True)
         self("import", *(f"--change=ENV {variable}" for variable in variables), root.with_suffix(".tar"), name)

@@ -9,6 +9,7 @@ import pytest
 from hatchling.builders import sdist, wheel
 
 from tests.support import packages, release_builds, used_checkout
+from tiercast_core import program
 
 
 @pytest.fixture(scope="module")
@@ -37,3 +38,8 @@ def test_a_distribution_has_the_source_and_no_private_file(checkout, tmp_path, b
         examples = {path.name for path in (release_builds.CHECKOUT / "examples").iterdir() if path.is_file()}
         folder = "bench/demo/examples" if builder is wheel.WheelBuilder else "examples"
         assert {path.name for path in map(pathlib.PurePath, files) if str(path.parent) == folder} == examples
+
+
+@pytest.mark.parametrize("name", ["Dockerfile", "examples/compose/app.Dockerfile"])
+def test_an_image_is_built_from_the_current_version(name):
+    assert f"\nARG VERSION={program.VERSION}\n" in (release_builds.CHECKOUT / name).read_text()
