@@ -83,7 +83,7 @@ async def step(world, rng, number):
             await world.call(V.KV_DELETE, kv.Delete(key=f"till/{name}"))
         case "abort":
             await world.call(V.KV_ABORT, staged_changes.Abort(prefix="till/"))
-        case "offline":
+        case "offline" if len(world.offline ^ {site}) < len(staged_world.BRANCHES):  # or the change would be deferred
             world.offline ^= {site}
         case "pause":
             world.pauses_at = lambda one, values: one == site and any("new" in text for text in values.values())

@@ -478,6 +478,8 @@ def write_latest(
             kv_stages.withdraw(console, last, keeps_folder=not last.is_in_folder)
         else:
             writer.await_end(last)
+    if last is not None and last.state == staged_changes.UNTRIED:
+        console.message("\n".join(kv_stages.describe(last)))
     assert plan.guard is not None, "an owned folder always has one"
     show(plan)
     return plan, kv_writes.Result(msgspec.to_builtins(kv.Done(revision=plan.guard.revision)))

@@ -120,6 +120,7 @@ async def test_the_sections_of_an_untried_change_are_held_too(world):
     await world.start({}, (), sections={"site:b2": {"banner": WRONG}, "site:b3": {"banner": WRONG}})
     assert (world.change.stages[-1].sites, await world.everywhere("banner")) == (("b2", "b3"), OLD)
     assert (await world.tiercast("kv", "get", "till/banner", "--site", "b2")).out.strip() == WRONG
+    assert "is untried" in (await world.tiercast("kv", "put", "till/banner", WRONG, "--site", "b2", "--no-wait")).stderr
     world.offline = set()
     assert (await end(world), list_receivers(world, WRONG)) == ("went_back", ["b2"])
     assert await world.everywhere("banner") == OLD
@@ -133,6 +134,14 @@ async def test_a_correction_replaces_the_change_while_the_pilot_tries_it(world):
     assert (await submit(world, {"banner": "Hello"})).outcome == "staged"
     assert (await end(world), list_receivers(world, "Helo")) == ("passed", ["b1"])
     assert await world.at("b5") == {"banner": "Hello", "tax": "20"}
+
+
+async def test_a_change_that_a_site_which_is_not_held_can_try_ends_the_wait_with_a_warning(world):
+    await world.start({}, (), sections={"site:b2": {"banner": "Hello"}})
+    world.offline = {"b2"}
+    found = await submit(world, {"tax": "20"})
+    assert (found.outcome, len(found.warnings), found.change.earlier[0].state) == ("staged", 1, "superseded")
+    assert (await end(world), await world.at("b2")) == ("passed", {"banner": "Hello", "tax": "20"})
 
 
 async def test_a_correction_waits_if_every_site_has_gone_offline_during_the_trial(world):
