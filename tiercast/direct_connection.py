@@ -135,7 +135,7 @@ class Connection(abc.ABC):
     def start(self, request: direct_requests.Request) -> Exchange:
         """Send a request. The caller must pass the result to `finish`."""
         exchange = Exchange(next(self._numbers))
-        frame = frames.Request(exchange.number, request.verb, request.body, request.request_id)
+        frame = frames.Request(exchange.number, request.verb, request.body, request.request_id, request.takes_msgpack)
         self._with_lock(self._register, exchange, frame)
         return exchange
 

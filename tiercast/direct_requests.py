@@ -33,6 +33,7 @@ class Request(msgspec.Struct, frozen=True):
     verb: str
     body: bytes
     request_id: str = ""
+    takes_msgpack: bool = False
 
 
 def translate(ask: api_client.Ask) -> Request | None:
@@ -64,7 +65,7 @@ def get(key: object) -> Request | None:
     if type(key) is not str or len(key) > _KEY_CHARACTERS:
         return None
     try:
-        return Request(_GET, _encode(frames.GetBody(key)))
+        return Request(_GET, _encode(frames.GetBody(key)), "", True)
     except UnicodeEncodeError:
         return None
 

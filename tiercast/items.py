@@ -7,7 +7,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from tiercast.api import kv
+from tiercast.api import binary_items, kv
 
 _Listing = TypeVar("_Listing", kv.Ranged, kv.Response, kv.LocalKeys)
 _Batch = TypeVar("_Batch", kv.Watched, kv.LocalChanges)
@@ -19,6 +19,26 @@ class NamedItem(kv.Item, frozen=True, kw_only=True):
     @property
     def name(self) -> str:
         return self.key
+
+
+class NamedBinaryItem(binary_items.BinaryItem, frozen=True, kw_only=True):
+    """Stands for a `NamedItem`, and equals it."""
+
+    @property
+    def name(self) -> str:
+        return self.key
+
+    def _to_named(self) -> NamedItem:
+        return NamedItem(**dict[str, Any](msgspec.structs.asdict(self), value=self.value))
+
+    def __eq__(self, other: object) -> bool:
+        return self._to_named() == other
+
+    def __ne__(self, other: object) -> bool:
+        return not self == other
+
+    def __hash__(self) -> int:
+        return hash(self._to_named())
 
 
 class NamedEntry(kv.HistoryEntry, frozen=True, kw_only=True):
@@ -47,6 +67,13 @@ def name_batch_keys(batch: _Batch) -> _Batch:
         for event in batch.events
     )
     return msgspec.structs.replace(batch, events=events)
+
+
+def read_binary_item(body: bytes) -> kv.Item | None:
+    """Return the item in the response to a get, or None if the response is JSON."""
+    if (fields := binary_items.decode(body)) is None:
+        return None
+    return NamedBinaryItem(**dict[str, Any](fields, key=kv.Pair(key=fields["key"], encoding=fields["encoding"]).name))
 
 
 def with_name(item: kv.Item) -> kv.Item:

@@ -57,7 +57,10 @@ async def _commit(api: transport.Transport, request: kv.Txn) -> kv.Done:
 async def get(api: transport.Transport, key: str, *, revision: int = 0) -> kv.Item | None:
     if revision or (request := direct_requests.get(key)) is None:
         return next(iter((await _read(api, key, prefix=False, revision=revision)).items), None)
-    found = (await api.read_either(request, lambda: key_requests.get("keys", {"key": key}))).as_(kv.Ranged).items
+    answer = await api.read_either(request, lambda: key_requests.get("keys", {"key": key}))
+    if (binary := items.read_binary_item(answer.body)) is not None:
+        return binary
+    found = answer.as_(kv.Ranged).items
     return items.with_name(found[0]) if found else None
 
 

@@ -7,7 +7,7 @@ take priority. The permissions for all keys of a request are checked before any 
 import abc
 import contextlib
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
 
 import anyio
 import msgspec
@@ -20,6 +20,7 @@ from coordinator.state import keys, leadership
 from coordinator.store import commands, port
 from coordinator.store import watch as store_watch
 from tiercast import errors
+from tiercast.api import binary_items
 from tiercast.api import kv as kv_types
 from tiercast.common import key_names, limits, settings
 from tiercast_core import effects
@@ -227,6 +228,9 @@ def _split_markers(items: Sequence[port.KeyValue]) -> tuple[Sequence[port.KeyVal
 
 def _items(items: Sequence[port.KeyValue], request: kv_types.Range) -> tuple[kv_types.Item, ...]:
     convert, encoding, keys_only = key_access.to_api_item, request.encoding, request.keys_only
+    if items and not (request.prefix or keys_only) and binary_items.is_worthwhile(items[0].value):
+        fields = msgspec.structs.asdict(convert(items[0], encoding="base64", keys_only=True))
+        return (binary_items.BinaryItem(**dict[str, Any](fields, value=items[0].value)),)
     return tuple([convert(item, encoding=encoding, keys_only=keys_only) for item in items])
 
 

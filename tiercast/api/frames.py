@@ -2,7 +2,8 @@
 This module does no I/O.
 
 A frame is a length of four bytes followed by a MessagePack array. The bodies of requests and responses are the same
-JSON as in the HTTP API. A later version may append fields to a frame; any other change needs a new `PREFACE`.
+JSON as in the HTTP API, unless a request has `takes_msgpack`. A later version may append fields to a frame; any other
+change needs a new `PREFACE`.
 """
 
 import struct
@@ -52,6 +53,8 @@ class Request(_Frame, frozen=True, tag=2):
     verb: Annotated[str, msgspec.Meta(max_length=64)]
     body: bytes
     request_id: Annotated[str, msgspec.Meta(pattern=r"\A[!-~]{0,128}\Z")] = ""
+    takes_msgpack: bool = False
+    """Whether the response to a get of one large binary value may be MessagePack. Release 0.13.0 sends JSON anyway."""
 
 
 class Cancel(_Frame, frozen=True, tag=3):

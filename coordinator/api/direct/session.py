@@ -21,7 +21,7 @@ import msgspec
 from coordinator.api.direct import backend, outgoing
 from coordinator.api.etcd import budgets
 from tiercast import errors
-from tiercast.api import base, frames, kv, readers
+from tiercast.api import base, binary_items, frames, kv, readers
 from tiercast.common import limits
 from tiercast_core.host import logs
 from tiercast_core.support import connection_errors
@@ -316,14 +316,14 @@ class Session(asyncio.Protocol):
                 await self._stream(number, call)
                 response = frames.Response(number)
             else:
-                body = _encode(await self._backend.respond(request.verb, call))
+                body = _encode(await self._backend.respond(request.verb, call), takes_msgpack=request.takes_msgpack)
                 if len(body) <= budgets.SMALL_BYTES:
                     if request.verb in _WAITING:
                         await self._outgoing.take_turn()
                 elif not self._outgoing.share.has_room(len(body), 1 if request.verb in _READS else budgets.OVERDRAFT):
                     call, size_bytes = _to_repeated_call(request.verb, call, body), len(body)
                     del body
-                    body = await self._read_again(request.verb, call, size_bytes)
+                    body = await self._read_again(request, call, size_bytes)
                 response = frames.Response(number, "", body)
         except errors.TiercastError as error:
             response = _error_response(number, _to_unknown_outcome(error) if is_doubtful else error)
@@ -339,12 +339,14 @@ class Session(asyncio.Protocol):
             self._let_watchers_go_first()
         self._outgoing.send(response)
 
-    async def _read_again(self, verb: str, call: base.Call, size_bytes: int) -> bytes:
+    async def _read_again(self, request: frames.Request, call: base.Call, size_bytes: int) -> bytes:
         """Repeat a read whose response was dropped, as soon as the budget has room for that response."""
         claim = budgets.MessageReservation(self._outgoing.share)
         try:
             await self._outgoing.reserve(claim, size_bytes)
-            return b"" if self.is_closed else _encode(await self._backend.respond(verb, call))
+            if self.is_closed:
+                return b""
+            return _encode(await self._backend.respond(request.verb, call), takes_msgpack=request.takes_msgpack)
         finally:
             # The caller first sends the response, which then counts as buffered.
             self._loop.call_soon(claim.release)
@@ -421,8 +423,8 @@ def _to_unknown_outcome(error: errors.TiercastError) -> errors.UnknownOutcomeErr
     )
 
 
-def _encode(result: msgspec.Struct) -> bytes:
-    body = _encode_json(result)
+def _encode(result: msgspec.Struct, *, takes_msgpack: bool = False) -> bytes:
+    body = (takes_msgpack and binary_items.encode(result)) or _encode_json(result)
     if len(body) > frames.RESULT_BYTES:
         raise errors.ProtocolError(f"the system's response is too large (limit {frames.RESULT_BYTES} bytes)")
     return body

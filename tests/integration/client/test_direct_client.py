@@ -3,6 +3,7 @@
 import asyncio
 import concurrent.futures
 import contextlib
+import copy
 import gc
 import itertools
 import math
@@ -26,7 +27,7 @@ from coordinator.state import keys
 from coordinator.store import commands
 from tests.support import conditions, direct_world, store_history
 from tiercast import aio, direct, direct_connection, direct_loop, direct_requests, errors, watches
-from tiercast.api import frames, kv
+from tiercast.api import base, binary_items, frames, kv
 from tiercast.common import limits
 from tiercast.connection import failover
 from tiercast.connection.portable import runtimes
@@ -58,6 +59,21 @@ def outcome(call, client):
         return call(client)
     except errors.TiercastError as error:
         return type(error), error.message, error.hint
+
+
+@pytest.mark.parametrize("knows_msgpack", [True, False])
+def test_a_large_binary_value_is_the_same_item_with_and_without_base64(system, monkeypatch, knows_msgpack):
+    if not knows_msgpack:
+        monkeypatch.setattr(binary_items, "encode", lambda _result: None)
+    client, value = system.client(), b"\xff\x00" * 100_000
+    client.put("a/1", value)
+    item, (listed,) = client.get("a/1"), client.get_prefix("a/")
+    assert isinstance(item, binary_items.BinaryItem) == knows_msgpack
+    assert (item.data, item.key, item.name, item.value) == (value, "/kv/a/1", "/kv/a/1", listed.value)
+    assert (item, listed, {item}, item != listed) == (listed, item, {listed}, False)
+    assert (msgspec.json.encode(item), copy.deepcopy(item).data) == (msgspec.json.encode(listed), value)
+    over_https = system.request(base.Verb.KV_GET, kv.Range(key="a/1"))["items"]
+    assert [one["value"] for one in over_https] == [listed.value]
 
 
 @on_both_stores
