@@ -50,6 +50,8 @@ class Put(msgspec.Struct, frozen=True):
 class Delete(msgspec.Struct, frozen=True):
     span: spans.Span
     prev_kv: bool
+    hidden: int = 0
+    """Without `prev_kv`, the number of hidden keys that the range had just before the transaction."""
 
 
 class Range(msgspec.Struct, frozen=True):

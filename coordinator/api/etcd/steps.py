@@ -58,7 +58,7 @@ def fill_response(answer: Any, item: forms.Operation, responses: Iterator[port.R
         return answer.response_range.header, False
     deletion, response = own.pop() if own else port.Deleted(0), answer.response_delete_range
     assert isinstance(deletion, port.Deleted)
-    response.deleted = deletion.count
+    response.deleted = max(0, deletion.count - item.hidden)
     for before in _items(own[0]) if own else ():
         if before.value or not key_names.is_type_marker(before.key):
             ranges.fill_key_value(response.prev_kvs.add(), before)

@@ -21,7 +21,7 @@ from coordinator.keyspace import transactions
 from coordinator.state import keys
 from coordinator.store import commands, mvcc, port
 from tiercast import errors
-from tiercast.common import limits
+from tiercast.common import key_names, limits
 
 TRIES: Final = 8  # for leases that expire while the transaction is evaluated
 
@@ -87,6 +87,7 @@ async def _execute_in_store(access: kv_operations.Access, request: forms.Transac
     compare = tuple(condition.compare for condition in request.compare)
     store_txn = transactions.Branches(compare, success.operations(), failure.operations(), author=access.author)
     await _check_limits(access, store_txn)
+    success, failure = await _count_hidden_keys(access, success), await _count_hidden_keys(access, failure)
     result = await access.space.commit(store_txn)
     return _build_response(success if result.succeeded else failure, result)
 
@@ -119,6 +120,7 @@ async def _execute_on_snapshot(access: kv_operations.Access, request: forms.Tran
                 return await _execute_read_only(access, request)
             store_txn = transactions.Branches(view.conditions, operations, author=access.author)
             await _check_limits(access, store_txn)
+            branch = await _count_hidden_keys(access, branch)
             result = await commit(store_txn)
             if result.succeeded:
                 return _build_response(branch, result)
@@ -170,6 +172,19 @@ async def _check_limits(access: kv_operations.Access, store_txn: transactions.Br
                 items = () if spans.is_empty(wanted) else (await snapshot.scan(access, wanted)).items
                 size += sum(len(item.key) + len(item.value) for item in items)
         ranges.check_response_size(size)
+
+
+async def _count_hidden_keys(access: kv_operations.Access, branch: SelectedBranch) -> SelectedBranch:
+    """Note the hidden keys in each range that is deleted, because the store's response has only the sum of all keys."""
+    parts = list(branch.parts)
+    for index, part in enumerate(parts):
+        if isinstance(part, SelectedBranch):
+            parts[index] = await _count_hidden_keys(access, part)
+        elif isinstance(part, forms.Delete) and part.span.end and not (part.prev_kv or spans.is_empty(part.span)):
+            items = (await snapshot.scan(access, part.span)).items
+            hidden = sum(not item.value and key_names.is_type_marker(item.key) for item in items)
+            parts[index] = msgspec.structs.replace(part, hidden=hidden)
+    return SelectedBranch(branch.succeeded, parts)
 
 
 def _build_response(branch: SelectedBranch, result: port.TxnResult) -> Any:

@@ -64,12 +64,13 @@ def watching(shop: etcd_shop.Shop) -> int:
     return sum(one.prefix == b"/kv/w/" for one in shop.world.store._replica._watches)
 
 
-async def test_a_deletion_does_not_list_the_hidden_keys_of_types(tmp_path: pathlib.Path) -> None:
+@pytest.mark.parametrize("lists", [True, False])
+async def test_a_deletion_neither_lists_nor_counts_the_hidden_keys(tmp_path: pathlib.Path, *, lists: bool) -> None:
     async with etcd_shop.opened(tmp_path) as shop, asking(shop) as ours:
         for body in (PUT, {"key": b("app/.types-0-a=n/")}):
             await ask(ours, "/v3/kv/put", body)
-        _, found = await ask(ours, "/v3/kv/deleterange", {"key": b("app/"), "range_end": b("app0"), "prev_kv": True})
-        assert ([one["key"] for one in found["prev_kvs"]], found["deleted"]) == ([PUT["key"]], "1")
+        _, found = await ask(ours, "/v3/kv/deleterange", {"key": b("app/"), "range_end": b("app0"), "prev_kv": lists})
+        assert ([one["key"] for one in found.get("prev_kvs", ())], found["deleted"]) == ([PUT["key"]] * lists, "1")
 
 
 async def test_a_watch_goes_on_after_the_last_request_and_ends_with_its_client(
