@@ -67,6 +67,12 @@ class Rejections:
     def get(self, account: str, program: Program) -> Record | None:
         return self._by_account.get(account, {}).get(program)
 
+    def drop_copies(self, key: bytes) -> None:
+        """Forget the copies that may have a value of a purged key, or of a key with this prefix."""
+        for program, record in (pair for own in self._by_account.values() for pair in own.items()):
+            if key.startswith(folder := program.prefix.encode()) or folder.startswith(key):
+                record.items, record.is_read = None, True
+
     def unread(self) -> Iterator[tuple[Program, Record]]:
         return (pair for own in self._by_account.values() for pair in own.items() if not pair[1].is_read)
 

@@ -497,6 +497,8 @@ class PurgedHistory(msgspec.Struct, frozen=True, kw_only=True):
     """The keys that still have a value."""
     unchanged: tuple[str, ...] = ()
     """The keys whose history had no earlier value."""
+    is_compacted: bool = False
+    """Whether the store's recent revisions with the earlier values can no longer be read either."""
 
 
 class Purge(_Change, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -510,6 +512,8 @@ class Purged(msgspec.Struct, frozen=True, kw_only=True):
     revision: int
     deleted: int
     entries: int
+    is_compacted: bool = False
+    """As in `PurgedHistory`."""
 
 
 class Endpoint(msgspec.Struct, frozen=True, kw_only=True):

@@ -4,6 +4,7 @@ A key name that starts with `/` is absolute. Any other key name is relative to `
 byte. A newline is added after a value only on a terminal or between several values.
 """
 
+import contextlib
 import itertools
 import pathlib
 from collections.abc import Iterable, Iterator, Sequence
@@ -14,8 +15,8 @@ import msgspec
 
 from tiercast import errors
 from tiercast.api import kv as api_kv
-from tiercast.common import decoding, key_names, limits, redaction, wording
-from tiercast.connection import api_client, key_requests
+from tiercast.common import decoding, key_names, key_secrets, limits, redaction, wording
+from tiercast.connection import api_client, key_requests, local_socket
 from tiercast_cli.console import command_group, exits, options, session, yes_option
 from tiercast_cli.console.output import printing
 from tiercast_cli.keys import (
@@ -23,6 +24,7 @@ from tiercast_cli.keys import (
     kv_outbox,
     kv_programs,
     kv_published,
+    kv_remaining_copies,
     kv_requests,
     kv_site_listing,
     kv_watch,
@@ -32,15 +34,6 @@ from tiercast_cli.keys.settings import kv_schemas, kv_site_writes, site_text
 
 _PREFIX = click.option("--prefix", is_flag=True, help="Treat KEY as a prefix, and act on all keys that start with it.")
 _STRUCTURED = ("json", "yaml")
-REMAINING_COPIES = """\
-copies of the purged values may remain:
-  - in backups and snapshots, and in files that `kv export` or `kv render` has written
-  - in the store's recent revisions, which `kv get --rev` reads until the store compacts them
-  - in the store's files on disk, until they are rewritten
-  - if a key is published: on offline servers until they reconnect, in exported bundles, and in the recent
-    revisions of a site relay's etcd port
-  - in the programs that have read or watched a key, in their caches, and in the last good settings of roles
-if a value was a password or another secret, change it now"""
 _OTHER_COMMANDS = {
     "lock": f"{__package__}.kv_lock:lock",
     "render": f"{__package__}.kv_render:render",
@@ -139,11 +132,29 @@ def get(  # noqa: PLR0913 one for each option
     kv_outbox.warn_of_offline_reporters(console, list(reporters.values()))
     if count := first[0].overriding_sites:
         console.message(site_text.describe_read(count, is_prefix=prefix))
-    return exits.Exit.OK if any(sizes) else _report_nothing_found(console, key, prefix=prefix)
+    return exits.Exit.OK if any(sizes) else _report_nothing_found(console, key, socket, prefix=prefix)
 
 
-def _report_nothing_found(console: session.Session, key: str, *, prefix: bool) -> int:
+def _find_secret(console: session.Session, key: str, socket: str | None) -> str:
+    """Return the name of the secret that `kv apply` has stored instead of a key, if the caller can see any."""
+    folder, slash, _ = key.rpartition("/")
+    markers = folder + slash + key_names.TYPE_MARKER
+    with contextlib.suppress(errors.TiercastError):
+        if socket is None:
+            found = key_requests.read_all_blocking(console.client(), {"key": markers, "prefix": True}).types
+        else:
+            found = local_socket.read_published_keys(socket, markers, prefix=True).types
+        if key_names.absolute(key) in key_secrets.list_secrets(item.name for item in found or ()):
+            return key_secrets.to_secret_name(key)
+    return ""
+
+
+def _report_nothing_found(console: session.Session, key: str, socket: str | None, *, prefix: bool) -> int:
     """Explain an empty result of `kv get`, and return the exit code. A prefix without keys is no error."""
+    if not prefix and (secret := _find_secret(console, key, socket)):
+        console.message(f"{wording.escape_line_breaks(key)} is not a key, but the folder's secret {secret}")
+        console.message(f"  hint: to print its value, run `tiercast secret get {secret}`")
+        return exits.Exit.UNEXPECTED
     hint = key_names.leading_slash_hint(key)
     if not hint and not prefix and key.endswith("/"):
         hint = "add --prefix to list the keys that start with this name"
@@ -373,7 +384,7 @@ def _purge(console: session.Session, key: str, wait: kv_requests.Wait | None, fo
         console.say(printing.format_structured(form, answer.body) or summary)
         console.message("nothing was purged, because there is no such key or history; check the name")
         return exits.Exit.UNEXPECTED
-    console.message(REMAINING_COPIES)
+    console.message(kv_remaining_copies.describe(is_compacted=purged.is_compacted))
     fields = msgspec.json.decode(answer.body)
     return kv_published.finish_write(console, key, wait if purged.deleted else None, form, fields, text=summary)
 

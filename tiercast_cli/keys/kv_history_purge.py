@@ -8,8 +8,7 @@ from tiercast.api import kv
 from tiercast.common import wording
 from tiercast_cli.console import exits, options, session, yes_option
 from tiercast_cli.console.output import printing
-from tiercast_cli.keys import kv as kv_commands
-from tiercast_cli.keys import kv_requests
+from tiercast_cli.keys import kv_remaining_copies, kv_requests
 
 
 @click.command("purge-history", epilog=options.examples("tiercast kv purge-history shop/DB_PASSWORD shop/DATABASE_URL"))
@@ -37,6 +36,5 @@ def purge_history(keys: Sequence[str], form: str) -> int:
     if purged.unchanged:
         names = wording.escape_line_breaks(wording.listing(purged.unchanged))
         console.message(f"warning: the history has no earlier value of {names}")
-    if purged.entries:
-        console.message(kv_commands.REMAINING_COPIES)
+    console.message(kv_remaining_copies.describe(is_compacted=purged.is_compacted))
     return exits.Exit.OK if purged.entries else exits.Exit.UNEXPECTED

@@ -303,6 +303,16 @@ class HeldFolder:
         own = self.running.record
         await self._commit(own.ended(own.change.ended), (), self.content)
 
+    async def forget_values(self) -> None:
+        """Before a purge, end the watch, which keeps the earlier values, or remove a reason, which may quote one."""
+        stored = self.running
+        if stored.is_watched:
+            await self.end_watch()
+        elif not stored.is_running:
+            is_outdated = find_disturbance(self._ctx, stored, self.content.base)
+            own = stored.record.with_change(reason="", has_problem=stored.change.has_problem and not is_outdated)
+            await self._commit(own, (), self.content)
+
     async def forget_return(self) -> None:
         """Record that another change has been written since this one went back."""
         own = msgspec.structs.replace(self.running.record, undone=()).with_change(**_CLOSED)

@@ -92,8 +92,12 @@ async def test_keys_that_the_program_has_left_never_return(world):
     assert await world.kept() == {}
 
 
-async def test_a_value_that_was_purged_from_the_history_never_returns(world):
+@pytest.mark.parametrize(
+    "purge", [(V.KV_PURGE, kv.Purge(key="flags/pool")), (V.KV_PURGE_HISTORY, kv.PurgeHistory(keys=("flags/pool",)))]
+)
+async def test_a_value_that_was_purged_from_the_history_never_returns(world, purge):
     world.folder = "flags/"
     await world.reject()
-    await world.call(V.KV_PURGE, kv.Purge(key="flags/pool"))
+    assert await world.kept()
+    await world.call(*purge)
     assert await world.kept() == {}

@@ -191,6 +191,28 @@ async def test_a_change_that_has_passed_is_watched_until_the_next_write(world, m
     assert (world.change.state, world.served.ctx.kv.owned.staged[b"/kv/till/"].record.old.values) == ("passed", {})
 
 
+async def has_stored(world, text):
+    await world.stored()
+    return any(text.encode() in item.value for item in (await world.store.scan(b"/")).items)
+
+
+async def test_a_purge_ends_the_watch_that_keeps_an_earlier_value(world, monkeypatch):
+    monkeypatch.setattr(world.served.ctx, "deps", msgspec.structs.replace(world.served.ctx.deps, is_quick=False))
+    await world.put("till/banner", "hunter2")
+    await submit(world, {"till/banner": "Hello"}, stage_s=0.0)
+    assert (await finish(world), bool(world.change.watched_until)) == ("passed", True)
+    await world.call(V.KV_PURGE_HISTORY, kv.PurgeHistory(keys=("till/banner",)))
+    assert (await has_stored(world, "hunter2"), world.change.watched_until) == (False, 0)
+    assert await world.everywhere("banner") == ["Hello"] * 5
+
+
+async def test_a_purge_removes_the_reason_that_quotes_a_value_and_leaves_the_problem_open(world):
+    await submit(world, {"till/banner": staged_world.WRONG}, stage_s=0.0)
+    assert (await finish(world), await has_stored(world, staged_world.REASON)) == ("went_back", True)
+    await world.call(V.KV_PURGE_HISTORY, kv.PurgeHistory(keys=("till/banner",)))
+    assert (await has_stored(world, staged_world.REASON), world.change.has_problem) == (False, True)
+
+
 async def test_a_freeze_rejects_only_a_change_that_needs_stages(world):
     await world.call(V.FREEZE, holds.Freeze(seconds=3600.0, message="sale"))
     assert "--urgent" in (await submit(world, {"till/banner": "Hello"}, "refused"))["hint"]

@@ -9,6 +9,7 @@ from coordinator.secrets import records
 from tests.support import owned_world
 from tiercast.api import base, kv, secrets
 from tiercast_cli.console import exits
+from tiercast_cli.keys import kv_remaining_copies
 
 pytestmark = pytest.mark.anyio
 WORD, NEXT = "Xk3vT9qLm2Rw", "Zp7nB4sYc8Hd"
@@ -163,6 +164,26 @@ async def test_a_purge_of_the_history_keeps_the_key_and_needs_the_right_to_write
     assert (await shop.world.call(base.Verb.KV_PURGE_HISTORY, request))["entries"] == 1
     assert (await shop.keys(), await shop.has_stored(WORD)) == ({"URL": "redis://cache"}, False)
     assert (await shop.world.tiercast("kv", "purge-history", "shop/URL")).exit == exits.Exit.UNEXPECTED
+
+
+async def test_only_the_purge_of_an_administrator_reaches_the_recent_revisions_and_the_command_says_so(shop):
+    await shop.apply(f"URL=redis://:{WORD}@cache\n", "--plain", "URL")
+    earlier = kv.Range(key="shop/URL", revision=(await shop.world.store.scan(b"/kv/shop/URL")).revision)
+    await shop.apply("URL=redis://cache\n")
+    token = await shop.world.account("writer", "kv:shop/:rw")
+    purged = await shop.world.call(base.Verb.KV_PURGE_HISTORY, kv.PurgeHistory(keys=("shop/URL",)), token=token)
+    assert (purged["is_compacted"], WORD in str(await shop.world.call(base.Verb.KV_GET, earlier))) == (False, True)
+    assert "--rev" in kv_remaining_copies.describe(is_compacted=False)
+    assert "--rev" not in (await shop.world.tiercast("kv", "purge-history", "shop/URL")).stderr
+    await shop.world.call(base.Verb.KV_GET, earlier, "conflict")
+
+
+async def test_a_get_of_an_entry_that_is_a_secret_names_the_secret(shop):
+    await shop.apply(f"DB_HOST=db\nDB_PASSWORD={WORD}\n", "--secrets")
+    done = await shop.world.tiercast("kv", "get", "shop/DB_PASSWORD")
+    assert (done.exit, done.out, WORD in done.stderr) == (exits.Exit.UNEXPECTED, "", False)
+    command = done.stderr.partition("`tiercast ")[2].partition("`")[0]
+    assert WORD in (await shop.world.tiercast(*command.split())).out
 
 
 async def test_deleting_a_stored_password_does_not_print_it(shop):
