@@ -181,7 +181,7 @@ async def _count_hidden_keys(access: kv_operations.Access, branch: SelectedBranc
         if isinstance(part, SelectedBranch):
             parts[index] = await _count_hidden_keys(access, part)
         elif isinstance(part, forms.Delete) and part.span.end and not (part.prev_kv or spans.is_empty(part.span)):
-            items = (await snapshot.scan(access, part.span)).items
+            items = (await access.space.store.scan(keys.KV, between=part.span.bounds)).items
             hidden = sum(not item.value and key_names.is_type_marker(item.key) for item in items)
             parts[index] = msgspec.structs.replace(part, hidden=hidden)
     return SelectedBranch(branch.succeeded, parts)
