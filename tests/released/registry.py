@@ -74,6 +74,7 @@ from tiercast import operations as client_operations
 from tiercast.api import (
     backups,
     base,
+    binary_items,
     exec_messages,
     job_messages,
     kv,
@@ -426,6 +427,7 @@ _RESPONSES: dict[str, Any] = {
 PARTIAL_READERS: dict[str, tuple[Any, ...]] = {
     "entry in a key's history": (key_history.Stamp,),
     "store socket answer": (role_metrics._Response,),
+    "answer kv.get": (binary_items._Ranged,),
     "answer cfg.upload": (headers._WithDraft,),
     "answer cfg.apply": (headers._Versioned,),
     "answer cfg.status": (answer_cache._Versioned, forwarding._Indexed),
