@@ -13,7 +13,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 help:
 	@echo "make demo           Run two sites on this machine: apply a change, disconnect a site and let it catch up"
-	@echo "make dist           Build the release archive and the client's wheel in dist/; INTERPRETER, PYTHONS, ARCHITECTURES and VERSION change the archive"
+	@echo "make dist           Build the release archive, a deb, an rpm and the client's wheel in dist/; INTERPRETER, PYTHONS, ARCHITECTURES and VERSION change the archive"
 	@echo "make docs           Build the manual as a site with search in build/docs"
 	@echo "make test           Run the static checks and the quick tests; needs no root"
 	@echo "make test-slow      Run the slow tests that need neither root nor system packages"

@@ -1,15 +1,16 @@
-"""`python -m distribution` builds the release archive, and says on which machines the release runs."""
+"""`python -m distribution` builds the release archive and its packages, and says on which machines the release runs."""
 
 import hashlib
 import json
 import pathlib
 import platform
 import re
+import shutil
 import tempfile
 
 import click
 
-from distribution import archive, build, client_wheel, interpreter, manual, wheels
+from distribution import archive, build, client_wheel, interpreter, manual, system_packages, wheels
 from nodeagent.installer import install
 from tiercast.common import units
 from tiercast_core import program
@@ -40,13 +41,25 @@ def _interpreters(named: str, architectures: list[str]) -> dict[str, interpreter
         return {}
 
 
+def _build_packages(path: pathlib.Path, architectures: list[str]) -> None:
+    """`architectures` are those for which the archive carries a Python."""
+    for kind, (tool, build_package) in system_packages.FORMATS.items():
+        if not architectures:
+            click.echo(f"{kind}      not built, because the release does not carry its own Python")
+        elif not shutil.which(tool):
+            click.echo(f"{kind}      not built, because {tool} is not installed")
+        else:
+            for architecture in architectures:
+                click.echo(f"{kind}      {build_package(path, architecture, path.parent).relative_to(CHECKOUT)}")
+
+
 @click.command()
 @click.option("--interpreter", "named", default="", help="Carry the Python below this directory.")
 @click.option("--pythons", default="", help="Carry no Python, and serve these versions of the machine's.")
 @click.option("--architectures", default="", help="The architectures [default: that of this machine].")
 @click.option("--version", default="", help="The version number [default: that of the source].")
 def main(named: str, pythons: str, architectures: str, version: str) -> None:
-    """Build dist/tiercast-VERSION.tar.zst and the wheel of the Python client."""
+    """Build dist/tiercast-VERSION.tar.zst, its deb and rpm, and the wheel of the Python client."""
     version = version or program.VERSION
     if not re.fullmatch(release.VERSION_PATTERN, version):
         raise click.ClickException(f"invalid version {version!r}; write it as 0.4.1 or 0.4.1+2")
@@ -72,6 +85,7 @@ def main(named: str, pythons: str, architectures: str, version: str) -> None:
     click.echo(f"sha256   {hashlib.sha256(path.read_bytes()).hexdigest()}")
     click.echo(f"runs on  {install.served(json.loads(index))}")
     click.echo(f"install  python3 {name}")
+    _build_packages(path, list(carried))
     click.echo(f"client   pip install {client_wheel.build(CHECKOUT, version, CHECKOUT / 'dist').relative_to(CHECKOUT)}")
 
 

@@ -82,6 +82,7 @@ PROGRAMS_OF_MARKER = {
     "uwsgi": ("uwsgi_python3",),
     "rsyslog": ("rsyslogd", "openssl"),
     "podman": ("podman", "podman-compose", "runc", "busybox"),
+    "packaging": ("dpkg-deb", "rpmbuild", "lintian", "ansible-playbook"),
     "prometheus": ("prometheus", "promtool"),
     "alertmanager": ("prometheus-alertmanager",),
 }

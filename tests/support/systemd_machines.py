@@ -21,6 +21,16 @@ USER = "operator"
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin"
 _SHUTDOWN, _WITHOUT_FLUSH = 0x8004587D, struct.pack("I", 2)  # EXT4_IOC_SHUTDOWN
 _FOLDERS = ("usr", "root", "opt", "var/local/bin", "var/log/journal", "etc/systemd/system", "etc/pam.d")
+_PACKAGE_FOLDERS = (
+    *("var/overlay/usr", "var/overlay/work", "etc/apt/apt.conf.d", "etc/apt/preferences.d", "etc/apt/sources.list.d"),
+    *("var/lib/dpkg/info", "var/lib/dpkg/updates", "var/lib/apt/lists/partial", "var/cache/apt/archives/partial"),
+    "var/log/apt",
+)
+_PACKAGES = ("python3", "libc6", "libgcc-s1", "libstdc++6")
+_STATUS = (
+    "Package: ${Package}\nStatus: ${Status}\nVersion: ${Version}\nArchitecture: ${Architecture}\n"
+    "Maintainer: none\nDescription: borrowed\n\n"
+)
 _FILES = {
     "etc/passwd": f"root:x:0:0::/root:/bin/sh\n{USER}:x:1000:1000::/tmp:/bin/sh\nnobody:x:65534:65534::/:/bin/false\n",
     "etc/group": f"root:x:0:\n{USER}:x:1000:\nnogroup:x:65534:\n",
@@ -31,7 +41,11 @@ _BOOT = """
 mount -t tmpfs none /run
 mount -t cgroup2 none /sys/fs/cgroup
 mount -o loop disk root
-mount --bind -o ro /usr root/usr
+if [ -d root/var/overlay ]; then
+  mount -t overlay -o lowerdir=/usr,upperdir=root/var/overlay/usr,workdir=root/var/overlay/work none root/usr
+else
+  mount --bind -o ro /usr root/usr
+fi
 mount --bind root/var/local root/usr/local
 systemd-nspawn --boot --directory=root --register=no --keep-unit --console=read-only --link-journal=no \
   --timezone=off --resolv-conf=off "$@" -- systemd.unit=multi-user.target &
@@ -50,6 +64,14 @@ def wait(what, condition, within_s=300):
     return conditions.until(condition, what, within_s, pause_s=0.5)
 
 
+def _add_package_database(files):
+    for name in _PACKAGE_FOLDERS:
+        (files / name).mkdir(parents=True)
+    (files / "var/lib/dpkg/status").write_text(_run("dpkg-query", "--show", f"--showformat={_STATUS}", *_PACKAGES))
+    for name in _PACKAGES:
+        (files / f"var/lib/dpkg/info/{name}.list").touch()
+
+
 def _own_cgroup():
     mount = _run("findmnt", "--noheadings", "--first-only", "--types=cgroup2", "--output=TARGET").strip()
     lines = pathlib.Path("/proc/self/cgroup").read_text().splitlines()
@@ -57,9 +79,13 @@ def _own_cgroup():
 
 
 class Machine:
-    """One machine. Use it as a context manager, which boots it and finally removes it."""
+    """One machine. Use it as a context manager, which boots it and finally removes it.
 
-    def __init__(self, directory, name):
+    With `has_packages`, the machine can install a package, whose files go to an overlay of `/usr` on its own disk.
+    """
+
+    def __init__(self, directory, name, *, has_packages=False):
+        self._has_packages = has_packages
         self.name, self.folder, self.network = name, directory / name, f"{name}-{os.getpid()}"
         self._nspawn = self._group = self._init = None
 
@@ -77,6 +103,8 @@ class Machine:
         }
         for name, text in (_FILES | own).items():
             (files / name).write_text(text)
+        if self._has_packages:
+            _add_package_database(files)
         _run("chmod", "-R", "u=rwX,go=rX", files)
         _run("mkfs.ext4", "-q", "-d", files, self.folder / "disk", "4G")
         with contextlib.ExitStack() as on_failure:

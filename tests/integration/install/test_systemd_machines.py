@@ -4,11 +4,13 @@ real systemd.
 
 import json
 import pathlib
+import platform
 import re
 
 import pytest
 import trustme
 
+from distribution import system_packages
 from nodeagent.installer import install
 from tests.released import releases
 from tests.support import installation, release_builds, systemd_machines
@@ -35,7 +37,7 @@ def archive():
 def machines(tmp_path_factory):
     directory = tmp_path_factory.mktemp("machines")
     with (
-        systemd_machines.Machine(directory, "office") as head_office,
+        systemd_machines.Machine(directory, "office", has_packages=True) as head_office,
         systemd_machines.Machine(directory, "n1") as n1,
     ):
         head_office.connect(HEAD_OFFICE, n1, BRANCH)
@@ -49,11 +51,11 @@ def wait_for_shop(head_office):
     )
 
 
-def test_the_commands_of_the_guide_install_a_head_office_and_a_branch(machines, archive):
+def test_the_commands_of_the_guide_install_a_head_office_and_a_branch(machines, archive, tmp_path):
     head_office, n1 = machines
     guide = (release_builds.CHECKOUT / "docs/how-to/install.md").read_text(encoding="utf-8")
-    (commands,) = re.findall(r"```sh\n(python3 tiercast-[^`]*system\.yaml[^`]*)```", guide)
-    head_office.receive(archive)
+    (commands,) = re.findall(r"```sh\n(apt install [^`]*system\.yaml[^`]*)```", guide)
+    head_office.receive(system_packages.build_deb(archive, platform.machine(), tmp_path))
     # Nobody is there to confirm, and the apply reports with code 7 that n1 has not joined yet.
     commands = commands.replace("apply system.yaml", "apply system.yaml --yes || [ $? = 7 ]")
     line = head_office.run(commands).splitlines()[-1]
