@@ -146,7 +146,7 @@ class Channel:
         """Keep the addresses of the web roles current, and return the seconds until the next call is due.
 
         Only a web role announces them, so a thread sends an HTTPS request. They change most often just after a new
-        coordinator has taken over.
+        coordinator has taken over. The same request lets the client follow its token file.
         """
         if time.monotonic() >= self._refresh_at:
             self._plan_refresh(self._refreshes + 1)
@@ -237,7 +237,7 @@ class Channel:
             for slot in list(self._slots.values()):  # the move would wait for an idle connection of another event loop
                 if (connection := slot.connection) is not None:
                     connection.retire()
-        if self._is_active and self._client.addresses.announced:
+        if self._is_active and (self._client.addresses.announced or self._client.token.file):
             self._plan_refresh(0)
         usable = [one for one in endpoints if not proxy.choose(os.environ, one.host)]
         self._endpoints = tuple(one for one in usable if one.active == self._is_active)

@@ -1,4 +1,4 @@
-"""The coordinator's HTTP client, for webhooks and single sign-on. Import it on first use, because aiohttp is large.
+"""The coordinator's HTTP client, for webhooks and identity providers. Import it on first use, because aiohttp is large.
 
 Redirects are not followed, because a redirect could send credentials to another host. The caller limits the time.
 """
@@ -74,9 +74,11 @@ async def request(
     headers: Mapping[str, str],
     body: bytes | None = None,
     read_bytes: int = 0,
+    *,
+    body_method: str = "POST",
 ) -> Response:
-    """Send a POST if `body` is given, and a GET otherwise. Read at most `read_bytes` of the response's body. Raises
-    `connections.ServiceRequestError`.
+    """Send `body` with `body_method`, or a GET if there is none. Read at most `read_bytes` of the response's body.
+    Raises `connections.ServiceRequestError`.
     """
     needs_tls = route.ca_pem or url.lower().startswith("https:")
     tls = await anyio.to_thread.run_sync(connections.tls_context, route.ca_pem) if needs_tls else True
@@ -88,7 +90,7 @@ async def request(
                 response_class=_ClosingResponse,
             ) as session,
             session.request(
-                "GET" if body is None else "POST",
+                "GET" if body is None else body_method,
                 url,
                 data=body,
                 headers=headers,

@@ -16,6 +16,7 @@ import anyio.abc
 import msgspec
 
 from coordinator.accounts import domain_roster, login_attempts
+from coordinator.accounts.pods import upkeep as pod_upkeep
 from coordinator.auth import accounts
 from coordinator.keys import followers as key_followers
 from coordinator.keys import history as key_history
@@ -135,6 +136,7 @@ CONTROLLERS = (
     controllers.Controller("store members", finish.reconcile),
     controllers.Controller("login attempts", login_attempts.save),
     controllers.Controller("tokens", of_tokens.follow, needs_writable=False),
+    controllers.Controller("pods", pod_upkeep.reconcile),
     controllers.Controller("old keys", _retire_keys),
     controllers.Controller("secrets", upkeep.reencrypt),
     controllers.Controller("newer sites", newer_sites.reconcile),

@@ -2,8 +2,8 @@
 
 Rejected changes and permission denials are audited. To keep a caller from flooding the log, at most one entry per
 second is written for each combination of account, operation and reason. Unknown callers share one entry per
-second for failed logins and one for all other rejections. Each entry includes the number of entries that were
-skipped.
+second for failed logins, one for failed logins of pods, and one for all other rejections. Each entry includes the
+number of entries that were skipped.
 """
 
 import collections
@@ -30,6 +30,16 @@ _LOG = logs.Log("mic")
 class DeniedError(errors.NotAllowedError):
     """A login was denied although the user's identity was verified. The error carries the user's name for the audit
     log, because the request has no token that identifies the user.
+    """
+
+    def __init__(self, name: str, message: str, hint: str) -> None:
+        super().__init__(message, hint=hint)
+        self.name = name
+
+
+class RejectedProofError(errors.UnauthenticatedError):
+    """A login was denied because another issuer's token is invalid. If the token's signature is valid, the error
+    carries the name of its holder for the audit log.
     """
 
     def __init__(self, name: str, message: str, hint: str) -> None:
@@ -80,7 +90,7 @@ class Authenticator:
         """Record a rejected request in the audit log, unless too many similar entries were just written. This
         method never raises an error.
         """
-        if isinstance(error, DeniedError):
+        if isinstance(error, DeniedError | RejectedProofError):
             caller = msgspec.structs.replace(caller, name=error.name)
         _LOG.info("refused", who=caller.name, source=caller.source, verb=caller.verb, code=error.code)
         if caller.name and not mutates and not isinstance(error, errors.NotAllowedError):
@@ -132,7 +142,7 @@ def _kind(caller: context.Caller, error: errors.TiercastError) -> tuple[str, str
     """
     if caller.name:
         return caller.name, caller.verb, error.code
-    return "", base.Verb.LOGIN if caller.verb == base.Verb.LOGIN else "", ""
+    return "", caller.verb if caller.verb in {base.Verb.LOGIN, base.Verb.POD_LOGIN} else "", ""
 
 
 async def digest(body: bytes) -> str:

@@ -16,7 +16,7 @@ import anyio
 import anyio.to_thread
 import msgspec
 
-from coordinator.auth import accounts, password_workers
+from coordinator.auth import accounts, password_workers, pods
 from coordinator.keyspace import transactions
 from coordinator.request import notifier, server_requests
 from coordinator.state import (
@@ -81,6 +81,8 @@ class Dependencies(msgspec.Struct, frozen=True):
     """Whether changes are not tried by default, as in development. A staged change of settings then has neither a stage
     time nor a probation, and a release has no default stages.
     """
+    chart_access: pods.ChartAccess | None = None
+    """How to reach the Kubernetes API, if the Helm chart has installed this member."""
 
 
 COORDINATOR = "MIC"

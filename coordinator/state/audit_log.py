@@ -20,14 +20,14 @@ from tiercast.common import limits
 OK = "ok"
 BLOCK = 1000  # entries read at once
 EXPIRED_AT_ONCE = 4  # more than one, so that a log above its limit shrinks
-_COMMANDS = frozenset({verbs.Verb.RESTART, verbs.Verb.JOB_START, verbs.Verb.JOB_CANCEL})
+_COMMANDS = frozenset({verbs.Verb.RESTART, verbs.Verb.JOB_START, verbs.Verb.JOB_CANCEL, verbs.Verb.POD_LOGIN})
 
 
 class Kind(enum.Enum):
     CHANGE = enum.auto()
     """A change, a login, or an access to secrets or keys."""
     COMMAND = enum.auto()
-    """A command, a copy, a forwarded port, a restart or a run of a job."""
+    """A command, a copy, a forwarded port, a restart, a run of a job or the login of a pod."""
     REJECTION = enum.auto()
 
 

@@ -11,7 +11,7 @@ from typing import Any
 
 import msgspec
 
-from coordinator.auth import accounts, sso
+from coordinator.auth import accounts, pods, sso
 from coordinator.state import chunks, join_tokens, removed_names, rollout_store, secret_index
 from coordinator.state import keys as state_keys
 from coordinator.state import records as state_records
@@ -47,6 +47,7 @@ _VALUES: tuple[tuple[bytes, Callable[[bytes], object]], ...] = (
     (secret_index.PREFIX, secret_index.SECRET.decode),
     (sso.SETTINGS, sso.STORED.decode),
     (accounts.SSO_SESSIONS, accounts.TOKEN.decode),
+    (pods.SETTINGS, pods.STORED.decode),
     (join_tokens.PREFIX, join_tokens.ENTRY.decode),
 )
 

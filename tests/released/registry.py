@@ -9,11 +9,12 @@ import typing
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
+from coordinator.accounts.pods import kubernetes
 from coordinator.accounts.sso import provider, tickets
 from coordinator.api.http import answer_cache, forwarding
 from coordinator.api.requests import parameters
 from coordinator.api.responses import headers
-from coordinator.auth import accounts, login_limits, sso
+from coordinator.auth import accounts, login_limits, pods, sso
 from coordinator.keys.outbox import failures as outbox_failures
 from coordinator.keys.outbox import former_prefixes
 from coordinator.keys.outbox import senders as outbox_senders
@@ -309,6 +310,7 @@ _MSGPACK: dict[str, Any] = {
     "value person": accounts.PersonRecord,
     "value token": accounts.TokenRecord,
     "value single sign-on": sso.Settings,
+    "value login of pods": pods.Settings,
     "single sign-on ticket": tickets.PendingLogin,
     "value entity": accounts.EntityRecord,
 }
@@ -480,6 +482,7 @@ NOT_STORED = {
     "only its digest is stored": (rollout_summaries.LegacySummaries,),
     "first part of any format": (format_number._Array,),
     "options of a command": (settings.Settings, review.ChangeOptions, plan._PrintOptions, parameters._Kind),
+    "settings of the Helm chart, which the same release renders": (kubernetes.ChartSettings,),
     "OpenID Connect": (provider._ErrorResponse,),
     "exports of etcd and Consul": (kv_dumps._EtcdResponse, kv_dumps._StoreGuard, kv_dumps._ConsulKey),
     "API of etcd": (etcd_messages.ErrorResponse, etcd_messages.WatchLine, etcd_messages.Txn),

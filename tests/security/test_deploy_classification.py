@@ -21,7 +21,7 @@ NOT_FOR_TEAMS = {
     "exec": "targets start open read input put connect send",
     "artifacts": "remove",
     "people": "claim sso-show sso-configure sso-disable sso-map sso-unmap sso-revoke list add remove role password "
-    "tokens token-create token-extend token-revoke",
+    "tokens token-create token-extend token-revoke pod-show pod-configure pod-disable pod-allow pod-remove",
     "domains": "list attach detach export import",
     "reveal": "folder",
     "secrets": "remove reveal",

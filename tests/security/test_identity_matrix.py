@@ -147,6 +147,11 @@ EXPECTED: dict[Verb, Who] = {
     Verb.SSO_MAP: Who(A, True, True),
     Verb.SSO_UNMAP: Who(A, True, True),
     Verb.SSO_REVOKE: Who(A, True, True),
+    Verb.POD_SHOW: Who(A, True, False),
+    Verb.POD_CONFIGURE: Who(A, True, True),
+    Verb.POD_DISABLE: Who(A, True, True),
+    Verb.POD_ALLOW: Who(A, True, True),
+    Verb.POD_REMOVE: Who(A, True, True),
     Verb.DOMAINS: Who(V, False, False),
     Verb.ATTACH: Who(A, False, True),
     Verb.DETACH: Who(A, False, True),
@@ -175,7 +180,7 @@ EXPECTED: dict[Verb, Who] = {
     Verb.EXEC_INPUT: Who(A, True, True),
     Verb.AUDIT: Who(A, True, False),
 }
-FOR_ANYONE = {Verb.LOGIN, Verb.SSO_OFFER, Verb.SSO_START, Verb.SSO_FINISH}
+FOR_ANYONE = {Verb.LOGIN, Verb.SSO_OFFER, Verb.SSO_START, Verb.SSO_FINISH, Verb.POD_LOGIN}
 SCOPES = {
     "cfg": "cfg",
     "cfg-read": "cfg:r",

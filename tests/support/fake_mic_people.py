@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from tiercast.api import base, people, sso
+from tiercast.api import base, people, pods, sso
 from tiercast_core import names
 
 MADE = 1_700_000_000.0
@@ -91,6 +91,19 @@ GOOD: dict[str, Any] = {
     Verb.SSO_OFFER: sso.Offer(enabled=False),
     Verb.SSO_START: sso.Started("https://login.example.com/authorize?state=5e", "5e", "ticket", 600.0),
     Verb.SSO_FINISH: ISSUED,
+    Verb.POD_LOGIN: ISSUED,
+    Verb.POD_SHOW: pods.SettingsView(
+        issuer="https://kubernetes.example",
+        audience="tiercast",
+        from_chart=True,
+        signing_keys=1,
+        service_accounts=(pods.ServiceAccountView("shop/web", "viewer", ("kv:/kv/shop/:r",), ("reveal:shop/",), 3),),
+        warnings=("the coordinator cannot reach the Kubernetes API",),
+    ),
+    Verb.POD_CONFIGURE: people.Done("pods log in with tokens from https://kubernetes.example"),
+    Verb.POD_DISABLE: people.Done("turned the login of pods off; ended 3 sessions"),
+    Verb.POD_ALLOW: people.Done("the pods of shop/web have the scopes kv:/kv/shop/:r"),
+    Verb.POD_REMOVE: people.Done("removed the scopes of shop/web"),
     Verb.SSO_SHOW: SSO,
     Verb.SSO_CONFIGURE: people.Done("single sign-on uses https://login.example.com with the client ID tiercast"),
     Verb.SSO_DISABLE: people.Done("turned single sign-on off; ended 3 sessions"),

@@ -60,6 +60,7 @@ GUIDES = {
     "maintenance": "changes.md#put-a-server-into-maintenance",
     "migration": "migrations.md#control-a-migration",
     "notify": "monitoring.md#notifications",
+    "pods": "../reference/pod-login.md",
     "restart": "fleet.md#restart-programs",
     "rollout": "rollouts.md#control-a-rollout",
     "run": "jobs.md#run-a-job-now",

@@ -27,6 +27,8 @@ FIGURES = [
     ("how-to/users.md", f"({limits.TOKEN_TTL_S / DAY_S:.0f} days by default"),
     ("how-to/users.md", f"at most {limits.TOKEN_TTL_MAX_S / DAY_S:.0f} days)"),
     ("reference/access.md", f"{limits.SSO_GROUPS:,} mapped groups and {limits.SSO_SESSIONS:,} sessions"),
+    ("reference/pod-login.md", f"{limits.POD_SERVICE_ACCOUNTS:,} service accounts and {limits.POD_SESSIONS:,} sess"),
+    ("reference/pod-login.md", f"ends {limits.POD_SESSION_S / 3600:.0f} hours after"),
     ("how-to/users.md", f"waits up to {limits.SSO_LOGIN_S / 60:.0f} minutes"),
     ("reference/access.md", f"waits {limits.SSO_PROVIDER_S:.0f} seconds for the provider"),
     ("reference/access.md", f"The last {limits.AUDIT_ENTRIES:,} entries are kept"),

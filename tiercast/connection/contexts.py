@@ -73,6 +73,8 @@ class SelectedContext(Context, frozen=True, kw_only=True):
 
     token_source: "StoredContext | None" = None
     """The context of the file from which the token comes, or None if the token was given in another way."""
+    token_file: str = ""
+    """The file from which the client reads its token, or the token of its pod's service account."""
 
     def __eq__(self, other: object) -> bool:
         """Compare only the settings, wherever they are stored."""

@@ -51,7 +51,10 @@ MOVE_S = 2.0  # for the check of the address to which the API is moving, which d
 RECHECK_MOVE_S = 4.0  # after such a check has failed
 _REPEATABLE = re.compile(r"/kv/(put|delete|txn|leases(/\d+/(keepalive|revoke))?)|/cfg/(apply|rollback)")
 """The changes that are safe to repeat with their idempotency key. A second lease is never used, and expires."""
-_READS = frozenset(f"{api_client.CFG}/{name}" for name in ("validate", "plan", "diff"))
+_POD_LOGIN = f"{api_client.ADMIN}/login/pod"
+_READS = frozenset({_POD_LOGIN, *(f"{api_client.CFG}/{name}" for name in ("validate", "plan", "diff"))})
+"""The requests with a body that are as safe to repeat as a GET."""
+EXTEND_S = 2.0  # how long the extension of a session may delay a request
 _LONG_POLL = re.compile(r"[?&]wait=(?!0s)")
 _PROBE = api_client.Ask(path="/livez")
 
@@ -101,16 +104,51 @@ class HttpsClient:
         If no server can reach a coordinator, return a server's cached response. If there is no cached response
         either, raise the first error.
         """
+        if self.token.file:
+            await self._follow_token_file(runtime, ask)
         sent = self.token.text
         try:
             answer = await self._send_within_limit(runtime, ask)
         except api_client.ProblemError as problem:
-            if not self.token.replace_if_rejected(sent, problem):
+            if not await self._replace_token(runtime, ask, sent, problem):
                 raise
             answer = await self._send_within_limit(runtime, ask)
         if answer.moved and not await self._follow_move(runtime, answer):
             return msgspec.structs.replace(answer, moved="")
         return answer
+
+    async def _follow_token_file(self, runtime: runtimes.Runtime, ask: api_client.Ask) -> None:
+        """Get the first token, or follow a change of the file. A token that still works outlasts a failure."""
+        if not self.token.text:
+            await self._log_in(runtime, ask, is_needed=True)
+            return
+        with contextlib.suppress(errors.TiercastError):
+            brief = msgspec.structs.replace(ask, patient=False, limit_s=min(ask.limit_s, EXTEND_S))
+            await self._log_in(runtime, brief, is_needed=False)
+
+    async def _replace_token(
+        self, runtime: runtimes.Runtime, ask: api_client.Ask, sent: str, problem: api_client.ProblemError
+    ) -> bool:
+        """Return whether the token `sent` was rejected, and there is another one with which to repeat the request."""
+        if not self.token.file or problem.problem.code != errors.UnauthenticatedError.code:
+            return self.token.replace_if_rejected(sent, problem)
+        await self._log_in(runtime, ask, is_needed=True)
+        return self.token.text != sent
+
+    async def _log_in(self, runtime: runtimes.Runtime, ask: api_client.Ask, *, is_needed: bool) -> None:
+        """Exchange the service account token in the file for a session, within the time limits of `ask`."""
+        if proof := self.token.check_file(is_needed=is_needed):
+            login = api_client.Ask(
+                method="POST",
+                path=_POD_LOGIN,
+                body=msgspec.json.encode({"service_account_token": proof}),
+                headers={"Content-Type": api_client.JSON},
+                timeout_s=ask.timeout_s,
+                patient=ask.patient,
+                skip=ask.skip,
+                limit_s=ask.limit_s,
+            )
+            self.token.record_login(proof, (await self._send_within_limit(runtime, login)).as_(_Session).token)
 
     async def _follow_move(self, runtime: runtimes.Runtime, answer: api_client.Answer) -> bool:
         """Leave the server of a response if its successor responds with a certificate from the CA, and return whether
@@ -138,7 +176,7 @@ class HttpsClient:
         try:
             return await self._send_to_any(runtimes.Limited(runtime, ask.limit_s), ask)
         except runtimes.Interrupted:
-            if ask.method != "GET":
+            if ask.method != "GET" and ask.path != _POD_LOGIN:
                 raise _unknown_outcome(ask, self.place, TimeoutError()) from None
             raise errors.UnreachableError(f"no answer from {self.place}: timed out{self.addresses.port_note}") from None
 
@@ -149,11 +187,13 @@ class HttpsClient:
         """Yield the lines of a streaming response from the first server that can reach a coordinator. If no data
         arrives for `ask.timeout_s` seconds, raises `UnreachableError`.
         """
+        if self.token.file:
+            runtimes.run(self._follow_token_file(runtimes.BLOCKING, ask))
         sent = self.token.text
         try:
             yield from self._follow_any(ask)
         except api_client.ProblemError as problem:
-            if not self.token.replace_if_rejected(sent, problem):
+            if not runtimes.run(self._replace_token(runtimes.BLOCKING, ask, sent, problem)):
                 raise
             yield from self._follow_any(ask)
 
@@ -244,6 +284,12 @@ class HttpsClient:
 def _check_size(response: http_messages.Response, limit_bytes: int) -> None:
     if len(response.body) > limit_bytes:
         raise errors.ProtocolError(f"the system's response is too large (limit {limit_bytes} bytes)")
+
+
+class _Session(msgspec.Struct):
+    """The field of a login's response that the client needs."""
+
+    token: str
 
 
 class _ApiErrorFields(msgspec.Struct):

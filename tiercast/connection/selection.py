@@ -11,6 +11,7 @@ from tiercast.common import redaction, settings
 from tiercast.connection import contexts, dev_servers, known_addresses, pem
 
 SERVER, CA, TOKEN = "TIERCAST_SERVER", "TIERCAST_CA", "TIERCAST_TOKEN"
+TOKEN_FILE = "TIERCAST_TOKEN_FILE"  # noqa: S105 the name of a variable
 _CERTIFICATE = re.compile(r"-----BEGIN CERTIFICATE-----([A-Za-z0-9+/=\s]+)-----END CERTIFICATE-----", re.ASCII)
 _CA_HINT = f"{CA} must be the path of a PEM file, or the text of that file"
 
@@ -28,13 +29,15 @@ def select_context(environment: Mapping[str, str], name: str = "", server: str =
     ca = settings.variable(environment, CA)
     ca = _read_ca(ca) if ca else context.ca
     given = settings.variable(environment, TOKEN).strip()
-    token = given or context.token
-    source = context if isinstance(context, contexts.StoredContext) and not given else None
+    file = "" if given else settings.variable(environment, TOKEN_FILE)
+    token = given if given or file else context.token
+    source = context if isinstance(context, contexts.StoredContext) and not (given or file) else None
+    if not server and isinstance(context, contexts.SelectedContext):
+        return msgspec.structs.replace(context, ca=ca, token=token, token_source=source, token_file=file)
     if not server:
-        context = context if source is None else msgspec.structs.replace(source, token_source=source)
-        return msgspec.structs.replace(context, ca=ca, token=token)
+        return contexts.SelectedContext(context.server, ca, token, token_file=file)
     several = tuple(filter(None, map(str.strip, server.split(",")))) if "," in server else ()
-    return contexts.SelectedContext(several or server, ca, token, token_source=source)
+    return contexts.SelectedContext(several or server, ca, token, token_source=source, token_file=file)
 
 
 def _stored_context(environment: Mapping[str, str], name: str, server: str) -> contexts.Context:

@@ -207,12 +207,16 @@ class MigrationWatcher:
                 continue
             system = self._addresses.system()
             try:
-                connect(contexts.Context(url, system.ca, system.token)).call(
-                    api_client.Ask(path=MIGRATION, timeout_s=TRY_S, patient=False)
-                )
+                connect(_at(system, url)).call(api_client.Ask(path=MIGRATION, timeout_s=TRY_S, patient=False))
             except errors.TiercastError:
                 continue  # the progress line tells the user how to reach the address from another machine
             self._reached.add(url)
             others = tuple(server for server in system.servers if server != url)
-            self._poller.client = connect(contexts.Context((url, *others), system.ca, system.token))
+            self._poller.client = connect(_at(system, (url, *others)))
             self._addresses.learn(url)
+
+
+def _at(system: contexts.Context, server: str | tuple[str, ...]) -> contexts.Context:
+    """Return a context with the credentials of `system` and other addresses."""
+    file = system.token_file if isinstance(system, contexts.SelectedContext) else ""
+    return contexts.SelectedContext(server, system.ca, system.token, token_file=file)

@@ -96,7 +96,7 @@ def configure(form: str, ca: str | None, **option_values: Any) -> int:  # noqa: 
     client = console.client()
     changes = {name: value for name, value in option_values.items() if value not in {None, ()}}
     if ca is not None:
-        changes["ca_pem"] = _read_ca_file(ca) if ca else ""
+        changes["ca_pem"] = read_ca_file(ca) if ca else ""
     is_new = _current(client) is None
     if is_new:
         changes.setdefault("web_urls", _addresses(console))
@@ -113,7 +113,8 @@ def configure(form: str, ca: str | None, **option_values: Any) -> int:  # noqa: 
     return result
 
 
-def _read_ca_file(file: str) -> str:
+def read_ca_file(file: str) -> str:
+    """Return the certificates of an identity provider's CA. Raises `UsageError` or `TooLargeError`."""
     try:
         with pathlib.Path(file).open("rb") as stream:
             data = stream.read(CA_BYTES + 1)

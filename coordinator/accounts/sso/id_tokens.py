@@ -1,10 +1,10 @@
-"""Verifies an ID token (OpenID Connect Core 1.0, section 3.1.3.7). This module does no I/O.
+"""Verifies an ID token (OpenID Connect Core 1.0, section 3.1.3.7), or a pod's token. This module does no I/O.
 
-Only `provider` imports this module, so a coordinator loads joserfc only when single sign-on is used.
+A coordinator imports this module, and with it joserfc, only when single sign-on or the login of pods is used.
 """
 
 import contextlib
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from joserfc import errors as jose_errors
@@ -34,6 +34,14 @@ _REQUIRED = ("iss", "sub", "aud", "exp", "iat", "nonce")
 _MALFORMED = (jose_errors.JoseError, ValueError, TypeError, KeyError, RecursionError)
 
 
+class UnknownKeyError(Exception):
+    """None of the issuer's keys has signed the token."""
+
+
+class MalformedError(Exception):
+    """The text is not a token with an accepted signature algorithm."""
+
+
 def signing_keys(published: Sequence[dict[str, Any]]) -> jwk.KeySet:
     """Return the usable keys among those that the provider publishes. Raises `ProtocolError` if there are none."""
     keys: list[jwk.Key] = []
@@ -51,37 +59,49 @@ def signing_keys(published: Sequence[dict[str, Any]]) -> jwk.KeySet:
 
 def verify(text: str, keys: jwk.KeySet, settings: sso.Settings, nonce: str, wall: float) -> dict[str, Any]:
     """Return the claims of a valid ID token. Raises `UnauthenticatedError` if the token is invalid."""
-    claims = _signed_claims(text, keys)
+    try:
+        claims = signed_claims(text, keys)
+    except UnknownKeyError:
+        raise _rejection_error("is not signed with a key that the provider publishes", "log in again") from None
+    except MalformedError:
+        raise _rejection_error(
+            "is malformed, encrypted or not signed with a public-key algorithm",
+            "configure the provider to sign ID tokens with RS256 or ES256, and not to encrypt them",
+        ) from None
     if missing := next((name for name in _REQUIRED if claims.get(name) is None), None):
         raise _rejection_error(f"lacks the claim {missing}", _SETTINGS)
-    expected = jwt.JWTClaimsRegistry(
-        now=int(wall),
-        leeway=CLOCK_SKEW_S,
-        iss={"value": settings.issuer},
-        aud={"value": settings.client_id},
-        azp={"value": settings.client_id},
-        nonce={"value": nonce},
-        sub={"essential": True},
-    )
-    try:
-        expected.validate(claims)
-    except jose_errors.ClaimError as fault:
-        raise _rejection_error(*_CLAIM_FAULTS.get(fault.claim, ("has an invalid claim", _SETTINGS))) from None
+    expected = {"iss": settings.issuer, "aud": settings.client_id, "nonce": nonce}
+    if "azp" in claims:
+        expected["azp"] = settings.client_id
+    if invalid := find_invalid_claim(claims, expected, wall):
+        raise _rejection_error(*_CLAIM_FAULTS.get(invalid, ("has an invalid claim", _SETTINGS)))
     return claims
 
 
-def _signed_claims(text: str, keys: jwk.KeySet) -> dict[str, Any]:
+def signed_claims(text: str, keys: jwk.KeySet) -> dict[str, Any]:
+    """Return the claims of a token that one of the keys has signed. Raises `UnknownKeyError` or `MalformedError`."""
     registry = jws.JWSRegistry(algorithms=ALGORITHMS, strict_check_header=False)
     registry.max_header_length = HEADER_BYTES
     try:
         return jwt.decode(text, keys, registry=registry).claims
     except jose_errors.BadSignatureError, jose_errors.InvalidKeyIdError:
-        raise _rejection_error("is not signed with a key that the provider publishes", "log in again") from None
+        raise UnknownKeyError from None
     except _MALFORMED:
-        raise _rejection_error(
-            "is malformed, encrypted or not signed with a public-key algorithm",
-            "configure the provider to sign ID tokens with RS256 or ES256, and not to encrypt them",
-        ) from None
+        raise MalformedError from None
+
+
+def find_invalid_claim(claims: dict[str, Any], expected: Mapping[str, str], wall: float) -> str:
+    """Return the name of a claim that is missing, differs from `expected` or excludes the time `wall`. Return an empty
+    string if the claims are valid.
+    """
+    if missing := next((name for name in (*expected, "sub", "exp") if claims.get(name) is None), None):
+        return missing
+    options: dict[str, Any] = {name: {"value": value} for name, value in expected.items()}
+    try:
+        jwt.JWTClaimsRegistry(now=int(wall), leeway=CLOCK_SKEW_S, sub={"essential": True}, **options).validate(claims)
+    except jose_errors.ClaimError as fault:
+        return fault.claim
+    return ""
 
 
 def _rejection_error(fault: str, hint: str) -> errors.UnauthenticatedError:

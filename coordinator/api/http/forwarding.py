@@ -24,7 +24,8 @@ ENDING = frozenset(
     (
         base.Verb.LOGOUT, base.Verb.TOKEN_REVOKE, base.Verb.PERSON_REMOVE, base.Verb.PERSON_ROLE,
         base.Verb.PERSON_PASSWORD, base.Verb.SSO_CONFIGURE, base.Verb.SSO_DISABLE, base.Verb.SSO_MAP,
-        base.Verb.SSO_UNMAP, base.Verb.SSO_REVOKE,
+        base.Verb.SSO_UNMAP, base.Verb.SSO_REVOKE, base.Verb.POD_CONFIGURE, base.Verb.POD_DISABLE, base.Verb.POD_ALLOW,
+        base.Verb.POD_REMOVE,
     )
 )  # fmt: skip
 """The API operations that can revoke a token or reduce its rights."""

@@ -6,9 +6,11 @@ Invariant: the secret stays in the user's file. Only its path is stored, and no 
 import errno
 import os
 import pathlib
+from collections.abc import Mapping
 
 import msgspec
 
+from coordinator.auth import pods
 from tiercast import errors
 from tiercast.common import settings
 from tiercast_core import names
@@ -18,6 +20,7 @@ from tiercast_core.support import dns_names
 FILE = "run/members.json"
 SECRET_MIN_BYTES = 32  # a recorded exchange lets an eavesdropper test guesses
 _SECRET_MAX_BYTES = 4096
+_POD_CREDENTIALS = "/var/run/secrets/kubernetes.io/serviceaccount"
 _EXAMPLE = "list three or five DNS names, as in c1.acme.example,c2.acme.example,c3.acme.example"
 
 
@@ -28,6 +31,7 @@ class MemberList(msgspec.Struct, frozen=True):
     own: str
     secret_file: str
     cluster_address: str = ""
+    chart_access: pods.ChartAccess | None = None
 
     def read_secret(self) -> bytes:
         """Return the secret that the file has now. Raises `UsageError` if it is unreadable or too short."""
@@ -67,6 +71,15 @@ def parse(text: str, own_name: str, secret_file: pathlib.Path, cluster_address: 
             hint="set its host name or TIERCAST_NAME to one of these names",
         )
     return MemberList(members, own, str(secret_file.absolute()), cluster_address)
+
+
+def with_chart(members: MemberList, config_map: str, environment: Mapping[str, str]) -> MemberList:
+    """Add the means to read the chart's ConfigMap. Raises `UsageError` outside a pod, or for an invalid name."""
+    host, port = (environment.get(f"KUBERNETES_SERVICE_{part}") for part in ("HOST", "PORT"))
+    if not (host and port and all(config_map.partition("/"))):
+        raise errors.UsageError("the chart's settings must be named as NAMESPACE/NAME, and can only be read in a pod")
+    url = f"https://[{host}]:{port}" if ":" in host else f"https://{host}:{port}"
+    return msgspec.structs.replace(members, chart_access=pods.ChartAccess(config_map, url, _POD_CREDENTIALS))
 
 
 def save(layout: settings.ServerDirectoryLayout, members: MemberList) -> None:

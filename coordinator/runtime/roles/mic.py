@@ -524,6 +524,7 @@ class MicRole:
         local_state = msgspec.structs.replace(server_state.load_for_role(context), own=self._local_state.own)
         identity = local_state.own.identity
         self._authority = await authority_keys.load_newest(store, local_state.root, identity, self._authority)
+        listed = member_list.load(settings.ServerDirectoryLayout(context.server_directory))
         deps = request_context.Dependencies(
             identity.cluster,
             identity.server_id,
@@ -537,6 +538,7 @@ class MicRole:
             copies=self._move.copies,
             previous_leader_until=self._leader_seen.until,
             can_listen_on=machine_addresses.can_listen_on,
+            chart_access=None if listed is None else listed.chart_access,
             is_isolated=server_state.is_isolated(local_state.root),
             is_quick=settings.is_development_server() or settings.variable(os.environ, settings.QUICK_READINESS) == "1",
         )

@@ -15,7 +15,7 @@ from collections.abc import Iterable, Iterator, Mapping
 import anyio
 
 from coordinator.accounts import accounts as stored_accounts
-from coordinator.auth import accounts
+from coordinator.auth import accounts, pods
 from coordinator.keys import relay_grants
 from coordinator.request import context
 from coordinator.state import token_table
@@ -190,7 +190,7 @@ def metrics(ctx: context.RequestContext) -> Iterator[measurements.Family]:
     labelled = [
         ({"id": record.id, "account": _account(ctx, record), "kind": str(record.kind)}, record)
         for record in table.records.values()
-        if record.expires
+        if record.expires and not pods.is_session(record)  # the session of every deleted pod expires
     ]
     yield metric_catalogue.labelled("token_end_timestamp_seconds", [(labels, one.expires) for labels, one in labelled])
     yield metric_catalogue.labelled(

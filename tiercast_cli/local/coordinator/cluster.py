@@ -46,8 +46,23 @@ _DIR = click.option(
     metavar="NAME",
     help="The `cluster_address` of a new cluster (or TIERCAST_CLUSTER_ADDRESS).",
 )
+@click.option(
+    "--chart-settings",
+    default="",
+    envvar="TIERCAST_CHART_SETTINGS",
+    metavar="NAMESPACE/NAME",
+    help="The ConfigMap in which the Helm chart lists the pods that may log in (or TIERCAST_CHART_SETTINGS).",
+)
 @_DIR
-def form(members: str, secret_file: str, name: str | None, cluster_address: str, directory: str | None) -> None:
+def form(
+    *,
+    members: str,
+    secret_file: str,
+    name: str | None,
+    cluster_address: str,
+    chart_settings: str,
+    directory: str | None,
+) -> None:
     """Create or join a cluster together with the other members, unless this directory has a server.
 
     Run the command on each member before every `tiercast server run`. It creates a cluster only if the directories of
@@ -69,6 +84,8 @@ def form(members: str, secret_file: str, name: str | None, cluster_address: str,
         current.invoke(command, line=token, places=(address,), timeout=JOIN_TIMEOUT, quiet=True, directory=directory)
 
     own = member_list.parse(members, name or socket.gethostname(), pathlib.Path(secret_file), cluster_address.strip())
+    if chart_settings:
+        own = member_list.with_chart(own, chart_settings, os.environ)
     path = contexts.path(os.environ)
     empty_member.form(empty_member.Setup(layout, own, path, join, _print))
 

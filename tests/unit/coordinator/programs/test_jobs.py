@@ -171,7 +171,7 @@ async def test_a_limited_operator_acts_at_its_sites_and_nowhere_else(limit):
         (Verb.DESCRIBE, base.Describe("c1")),
     ):
         assert await ask(verb, request) == "not_found", verb
-    logins = {Verb.LOGIN, Verb.SSO_OFFER, Verb.SSO_START, Verb.SSO_FINISH}
+    logins = {Verb.LOGIN, Verb.SSO_OFFER, Verb.SSO_START, Verb.SSO_FINISH, Verb.POD_LOGIN}
     for verb in routes.BY_VERB.keys() - permissions.AT_SITES - logins:
         assert await ask(verb) == "not_allowed", verb
     assert await system.ask(Verb.PERSON_ROLE, people.SetRole(name="local", role="administrator")) == "usage"

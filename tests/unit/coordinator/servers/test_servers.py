@@ -441,7 +441,7 @@ def test_an_unauthenticated_caller_learns_nothing() -> None:
         served, _ = await world.open()
         other = tokens.new_token(world.random).text
         for token in ("", "nonsense", other, world.token.text[:-1] + "0"):
-            for verb in set(Verb) - {Verb.LOGIN, Verb.SSO_OFFER, Verb.SSO_START, Verb.SSO_FINISH}:
+            for verb in set(Verb) - {Verb.LOGIN, Verb.SSO_OFFER, Verb.SSO_START, Verb.SSO_FINISH, Verb.POD_LOGIN}:
                 code, _ = await world.ask(served, verb, token=token)
                 assert code == "unauthenticated"
         code, _ = await world.ask(served, "cfg.nonsense")

@@ -1,0 +1,1 @@
+"""The login of Kubernetes pods with the tokens of their service accounts."""
