@@ -45,6 +45,9 @@ jobs:
           fetch-depth: 0
           persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: mamba-org/setup-micromamba@v2  # the tests of the chart install Helm with it
+        with:
+          init-shell: none
       - run: make ${{ matrix.target }}
 
   # No server runs on these platforms, so the client is tested against a scripted one.

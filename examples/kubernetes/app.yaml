@@ -1,31 +1,38 @@
-# An application that connects through the Service and follows its settings in the folder shop/.
+# An unmodified application that gets the folder shop/ as environment variables, such as SHOP_COLOUR. Its replicas take
+# turns to restart for a change. Set both images, the program and its URL below. With the chart installed as `tiercast`
+# and the service account `shop` in its values, run:
 #
-#   kubectl exec tiercast-0 -- tiercast admin add shop --role operator --no-password
-#   kubectl exec tiercast-0 -- tiercast admin token create shop --scope kv:/kv/shop/:rw --ttl 366d -o name |
-#     kubectl create secret generic tiercast-shop --from-file=token=/dev/stdin
 #   kubectl exec tiercast-0 -- tiercast kv put shop/colour green
 #   kubectl apply -f app.yaml
-#   kubectl rollout status deployment/shop
-#   kubectl logs deployment/shop
-#
-# A program in another language gets the settings as variables, and its replicas take turns to restart for a change:
-#
-#   tiercast kv exec shop/ --restart --ready CHECK --cache /dev/shm/shop.cache -- PROGRAM
-#
-# kv-exec.Dockerfile adds that command to its image, and renew-token.yaml keeps the token valid.
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: shop
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: shop
+spec:
+  selector: {app.kubernetes.io/name: shop}
+  ports:
+    - {port: 8080}
+---
 apiVersion: apps/v1
 kind: Deployment
 metadata:
   name: shop
 spec:
+  replicas: 3
   selector:
     matchLabels: {app.kubernetes.io/name: shop}
   template:
     metadata:
       labels: {app.kubernetes.io/name: shop}
     spec:
+      serviceAccountName: shop
       automountServiceAccountToken: false
-      enableServiceLinks: false
+      enableServiceLinks: false          # their variables would begin with SHOP_ and TIERCAST_
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -33,41 +40,37 @@ spec:
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
-      containers:
-        - name: shop
-          image: registry.example/tiercast:0.14.0   # your own image needs only the package tiercast-client
-          command:
-            - python3
-            - -uc
-            - |
-              import dataclasses, pathlib, signal, sys, tiercast
-
-              @dataclasses.dataclass
-              class Shop:
-                  colour: str = "white"
-
-              signal.signal(signal.SIGTERM, lambda *_: sys.exit())
-              settings = tiercast.Client().settings("shop/", Shop, on_change=print)
-              print(settings.current)
-              pathlib.Path("/dev/shm/started").touch()
-              signal.pause()
-          env:
-            - name: NAMESPACE
-              valueFrom:
-                fieldRef: {fieldPath: metadata.namespace}
-            - {name: TIERCAST_SERVER, value: "https://tiercast.$(NAMESPACE).svc:8443"}
-            - {name: TIERCAST_CA, value: /etc/tiercast/ca.pem}
-            - name: TIERCAST_TOKEN
-              valueFrom:
-                secretKeyRef: {name: tiercast-shop, key: token}
-          startupProbe:
-            exec: {command: [test, -e, /dev/shm/started]}
-            periodSeconds: 2
-            failureThreshold: 60
+      initContainers:
+        - name: tiercast
+          image: registry.example/tiercast:0.14.0
+          args: [tiercast, copy-exec, /tiercast]
           resources:
             requests: {cpu: 50m, memory: 128Mi}
           securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
           volumeMounts:
-            - {name: ca, mountPath: /etc/tiercast}
+            - {name: tiercast, mountPath: /tiercast}
+      containers:
+        - name: shop
+          image: registry.example/shop:1
+          command: [/tiercast/tiercast, kv, exec, shop/, --restart, --ready, "http://localhost:8080/health",
+                    --ready-port, "8081", --cache, /dev/shm/shop.cache, --]
+          args: [/shop]                  # the image's own entry point and arguments
+          envFrom:
+            - configMapRef: {name: tiercast-client}
+          readinessProbe:
+            httpGet: {port: 8081}
+            periodSeconds: 2
+            timeoutSeconds: 2
+            failureThreshold: 1
+          resources:
+            requests: {cpu: 50m, memory: 128Mi}
+          securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
+          volumeMounts:
+            - {name: tiercast, mountPath: /tiercast, readOnly: true}
+            - {name: login, mountPath: /var/run/secrets/tiercast}
       volumes:
-        - {name: ca, configMap: {name: tiercast-ca}}
+        - {name: tiercast, emptyDir: {}}
+        - name: login
+          projected:
+            sources:
+              - serviceAccountToken: {audience: tiercast, path: token}

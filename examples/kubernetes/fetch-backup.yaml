@@ -1,7 +1,7 @@
-# A pod for copying the latest archive of backup.yaml to your machine. `backup verify` names the member
-# whose keys it has, which a restore needs.
+# A pod for copying the latest archive of the chart's backup to your machine. Set RELEASE to the name of the release,
+# and the image below. `backup verify` names the member whose keys the archive has, which a restore needs.
 #
-#   kubectl apply -f fetch-backup.yaml
+#   sed "s/RELEASE/$RELEASE/" fetch-backup.yaml | kubectl apply -f -
 #   kubectl wait pod/tiercast-fetch --for condition=Ready --timeout 5m
 #   kubectl exec tiercast-fetch -- cat /backups/latest > backup.tcb
 #   kubectl exec -i tiercast-fetch -- tiercast backup verify /backups/latest --passphrase-file - < passphrase
@@ -31,4 +31,4 @@ spec:
       volumeMounts:
         - {name: backups, mountPath: /backups}
   volumes:
-    - {name: backups, persistentVolumeClaim: {claimName: tiercast-backups}}
+    - {name: backups, persistentVolumeClaim: {claimName: RELEASE-backups}}

@@ -1,14 +1,15 @@
-# Recovers the store after the loss of two volumes. Set MEMBER to the pod that still has its volume.
+# Recovers the store after the loss of two volumes. Set RELEASE to the name of the release, MEMBER to the pod
+# that still has its volume, and the image below.
 #
-#   kubectl scale statefulset tiercast --replicas 0
-#   kubectl wait pod -l app.kubernetes.io/name=tiercast --for delete --timeout 5m
-#   sed "s/tiercast-N/$MEMBER/" recover.yaml | kubectl apply -f -
+#   kubectl scale statefulset "$RELEASE" --replicas 0
+#   kubectl wait pod -l "app.kubernetes.io/name=$RELEASE" --for delete --timeout 5m
+#   sed "s/RELEASE-N/$MEMBER/" recover.yaml | kubectl apply -f -
 #   kubectl wait pod/tiercast-recover --for jsonpath={.status.phase}=Succeeded --timeout 5m
 #   kubectl logs tiercast-recover
 #   kubectl delete pod tiercast-recover
-#   kubectl scale statefulset tiercast --replicas 3
+#   kubectl scale statefulset "$RELEASE" --replicas 3
 #
-# Then log in and add the other members, as the manual's page "Run a cluster in containers" describes.
+# Then log in and add the other members, as the manual's page "Run Tiercast on Kubernetes" describes.
 apiVersion: v1
 kind: Pod
 metadata:
@@ -34,4 +35,4 @@ spec:
       volumeMounts:
         - {name: data, mountPath: /var/lib/tiercast}
   volumes:
-    - {name: data, persistentVolumeClaim: {claimName: data-tiercast-N}}
+    - {name: data, persistentVolumeClaim: {claimName: data-RELEASE-N}}

@@ -1,32 +1,32 @@
-# Restores the file backup.tcb in an empty namespace. The old cluster must be gone, and tiercast.yaml not applied yet.
-# Set MEMBER to the member whose keys the archive has, as `tiercast backup verify` reports.
+# Restores the file backup.tcb in an empty namespace. The old cluster must be gone, and the chart not installed yet.
+# Set RELEASE to the name of the old release, and MEMBER to the member whose keys the archive has, as
+# `tiercast backup verify` reports. Set the image below, and the size and class of the volume.
 #
 #   kubectl create secret generic tiercast-passphrase --from-file=passphrase
-#   sed "s/tiercast-N/$MEMBER/" restore.yaml | kubectl apply -f -
+#   sed "s/RELEASE-N/$MEMBER/; s/RELEASE/$RELEASE/" restore.yaml | kubectl apply -f -
 #   kubectl wait pod/tiercast-restore --for condition=Ready --timeout 5m
 #   kubectl exec -i tiercast-restore -- sh -c 'cat > /archive/part && mv /archive/part /archive/backup.tcb' < backup.tcb
 #   kubectl logs --follow tiercast-restore
 #   kubectl wait pod/tiercast-restore --for jsonpath={.status.phase}=Succeeded
-#   kubectl delete pod tiercast-restore
+#   kubectl delete pod/tiercast-restore "service/$RELEASE-members"
 #
-# If the restore has succeeded, ignore its advice to run the server. Create the shared secret and apply tiercast.yaml
-# instead. The pods become ready only after you have added the other members, as the manual's page "Run a cluster in
-# containers" describes. The old accounts, tokens and CA stay valid, but the archive has no Kubernetes objects. Create the
-# ConfigMap tiercast-ca, the applications' Secrets and the objects of backup.yaml again. If a token's Secret is lost,
-# create a new token and revoke the old one.
+# If the restore has succeeded, ignore its advice to run the server. Install the chart instead, without --wait. The pods
+# become ready only after you have added the other members, as the manual's page "Run Tiercast on Kubernetes" describes.
+# The old accounts, tokens and CA stay valid, and pods log in again by themselves. The archive has no Kubernetes
+# objects, so create a new token for Prometheus, and revoke the old one.
 apiVersion: v1
 kind: Service
 metadata:
-  name: tiercast-members                 # as in tiercast.yaml, because the member's name must lead to the pod
+  name: RELEASE-members                  # as in the chart, because the member's name must lead to the pod
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
-  selector: {app.kubernetes.io/name: tiercast}
+  selector: {app.kubernetes.io/name: RELEASE}
 ---
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
-  name: data-tiercast-N                  # the StatefulSet will use this claim
+  name: data-RELEASE-N                   # the StatefulSet will use this claim
 spec:
   accessModes: [ReadWriteOnce]
   resources:
@@ -36,10 +36,10 @@ apiVersion: v1
 kind: Pod
 metadata:
   name: tiercast-restore
-  labels: {app.kubernetes.io/name: tiercast}
+  labels: {app.kubernetes.io/name: RELEASE}
 spec:
-  hostname: tiercast-N
-  subdomain: tiercast-members
+  hostname: RELEASE-N
+  subdomain: RELEASE-members
   restartPolicy: Never
   automountServiceAccountToken: false
   enableServiceLinks: false
@@ -73,8 +73,8 @@ spec:
         - name: NAMESPACE
           valueFrom:
             fieldRef: {fieldPath: metadata.namespace}
-        - {name: MEMBER, value: tiercast-N}
-        - {name: ADDRESS, value: $(MEMBER).tiercast-members.$(NAMESPACE).svc}
+        - {name: MEMBER, value: RELEASE-N}
+        - {name: ADDRESS, value: $(MEMBER).RELEASE-members.$(NAMESPACE).svc}
       resources:
         requests: {cpu: 250m, memory: 1536Mi}
       securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
@@ -83,6 +83,6 @@ spec:
         - {name: archive, mountPath: /archive}
         - {name: passphrase, mountPath: /etc/passphrase}
   volumes:
-    - {name: data, persistentVolumeClaim: {claimName: data-tiercast-N}}
+    - {name: data, persistentVolumeClaim: {claimName: data-RELEASE-N}}
     - {name: archive, emptyDir: {}}
     - {name: passphrase, secret: {secretName: tiercast-passphrase, defaultMode: 0440}}

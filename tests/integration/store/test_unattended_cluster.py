@@ -22,14 +22,21 @@ WAIT_S = 240
 SERVICE = "tiercast.shop.svc"
 SERVICE_NAMES = ("tiercast", "tiercast.shop", SERVICE, f"{SERVICE}.cluster.local")
 PASSWORD = "correct horse battery\n"
-VOLUMES = ("ca", "token", "config", "data", "certificate", "passphrase", "backups", "archive", "renewal")
+VOLUMES = ("ca", "login", "tiercast", "data", "certificate", "passphrase", "backups", "archive")
 PROMETHEUS_RESULTS = {
-    'sum(up{pod=""})': 4,
     'sum(up{pod!=""})': 6,
     'count(tiercast_revision_active{pod!=""})': 3,
     'count(tiercast_server_info{pod!="", job="tiercast-servers"})': 3,
 }
-"""Only the targets of the ServiceMonitor have the label `pod`."""
+SHOP = """
+import os, socket
+listener = socket.create_server(("127.0.0.1", 8080))
+print(os.environ["SHOP_COLOUR"], flush=True)
+while True:
+    with listener.accept()[0] as connection:
+        connection.recv(4096)
+        connection.sendall(b"HTTP/1.0 200 OK\\r\\n\\r\\n")
+"""
 WRITER = """
 import select, sys, tiercast
 client, count = tiercast.Client(), 0
@@ -68,13 +75,23 @@ class Cluster:
         (hosts := self.network.folder / "service").write_text(f"{member.address} {' '.join(SERVICE_NAMES)}\n")
         self.client.shell(f"mount --bind {hosts} /etc/hosts")
         member.tiercast("login", "ada", "--password-stdin", input=PASSWORD)
-        member.tiercast("web", "--ca", self.volumes["ca"] / "ca.pem")
+        member.tiercast("web", "--ca", self.volumes["ca"] / "TIERCAST_CA")
+
+    def give_token(self, member, name):
+        """Put a token with the scopes that the chart names for a service account where its pod has its own token. The
+        login with a service account needs Kubernetes, and `test_pod_login.py` covers it.
+        """
+        settings = json.loads(manifests.from_chart("ConfigMap", "tiercast-settings")["data"]["settings.json"])
+        scopes = (f"--scope={scope}" for scope in settings["service_accounts"][f"shop/{name}"])
+        member.tiercast("admin", "add", name, "--role=viewer", "--no-password")
+        token = member.tiercast("admin", "token", "create", name, *scopes, "-o", "name").stdout
+        (self.volumes["login"] / "token").write_text(token)
+        return token
 
     def back_up(self, member):
         (self.volumes["passphrase"] / "passphrase").write_text(secrets.token_hex(32) + "\n")
-        backup = manifests.Manifest("backup.yaml", self.volumes)
-        backup.prepare(member)
-        self.client.run(*backup.argv)
+        self.give_token(member, "tiercast-backup")
+        self.client.run(*manifests.Manifest(manifests.from_chart("CronJob", "tiercast-backup"), self.volumes).argv)
         return self.volumes["backups"] / "latest"
 
     def start(self, *members):
@@ -137,7 +154,6 @@ def test_members_wait_for_each_other_rejoin_with_an_empty_volume_and_serve_the_e
     manifests.apply_network_policy(cluster.members)
     cluster.open_service(c1)
     check_application(cluster, c1)
-    check_renewal(cluster, c1)
     check_etcd_client(cluster, c1)
     check_prometheus(cluster, c1)
     assert cluster.back_up(c1).resolve().suffix == ".tcb"
@@ -152,34 +168,21 @@ def test_members_wait_for_each_other_rejoin_with_an_empty_volume_and_serve_the_e
 
 
 def check_application(cluster, member):
-    app = manifests.Manifest("app.yaml", cluster.volumes, {"/dev/shm/started": cluster.volumes["data"] / "started"})
-    token = app.prepare(member)
-    argv = (installation.python() if word == "python3" else word for word in app.argv)  # the image's has the package
-    with cluster.client.spawn(*argv, stdout=subprocess.PIPE) as program:
+    texts = {"/tiercast/tiercast": "tiercast", "/dev/shm": cluster.volumes["data"], "args: [/shop]": "args: []"}
+    app = manifests.Manifest("app.yaml", cluster.volumes, texts | {"--restart,": "--restart, --stop-delay, 0s,"})
+    app.prepare(member)
+    token = cluster.give_token(member, "shop")
+    with cluster.client.spawn(*app.argv, installation.python(), "-c", SHOP, stdout=subprocess.PIPE) as program:
         try:
-            assert program.stdout.readline() == "Shop(colour='green')\n"
-            member.tiercast("kv", "put", "shop/colour", "red")
-            assert program.stdout.readline() == "Shop(colour='red')\n"
+            assert program.stdout.readline() == "green\n"
+            member.tiercast("kv", "put", "shop/colour", "red", "--no-wait")
+            assert program.stdout.readline() == "red\n"
         finally:
             program.terminate()
-    variables = f"TIERCAST_TOKEN={token}", f"TIERCAST_CA={cluster.volumes['ca']}/ca.pem"
+    variables = f"TIERCAST_TOKEN={token}", f"TIERCAST_CA={cluster.volumes['ca']}/TIERCAST_CA"
     for name in SERVICE_NAMES:
         get = "tiercast", "kv", "get", "shop/colour", "--server", f"https://{name}:8443"
         assert cluster.client.run("env", *variables, *get).stdout.strip() == "red"
-
-
-def check_renewal(cluster, member):
-    job = manifests.Manifest("renew-token.yaml", cluster.volumes, {"/dev/shm/shop": cluster.volumes["renewal"]})
-    identifier = job.prepare(member).split("_")[1]
-
-    def read_expiry():
-        tokens = json.loads(member.tiercast("admin", "token", "list", "-o", "json").stdout)["tokens"]
-        return next(one["expires"] for one in tokens if one["id"] == identifier)
-
-    for _ in range(2):  # the Secret keeps the first certificate
-        before = read_expiry()
-        cluster.client.run(*job.argv)
-        assert read_expiry() > before
 
 
 def check_etcd_client(cluster, member):
@@ -192,17 +195,16 @@ def check_etcd_client(cluster, member):
 
 
 def check_prometheus(cluster, member):
-    prometheus = manifests.Manifest("prometheus.yaml", cluster.volumes, {"15s": "1s"})
-    (cluster.volumes["token"] / "token").write_text(prometheus.prepare(member))
-    config = yaml.safe_load(prometheus.documents[0]["data"]["prometheus.yml"])
-    config["scrape_configs"] += manifests.prepare_service_monitor(cluster.members, cluster.volumes)
-    (cluster.volumes["config"] / "prometheus.yml").write_text(yaml.safe_dump(config))
+    jobs = manifests.prepare_service_monitor(cluster.members, cluster.volumes)
+    config = cluster.volumes["data"] / "prometheus.yml"
+    config.write_text(yaml.safe_dump({"global": {"scrape_interval": "1s"}, "scrape_configs": jobs}))
+    argv = "prometheus", f"--config.file={config}", f"--storage.tsdb.path={cluster.volumes['data']}/metrics"
 
     def has_result(query, value):
         command = "promtool", "query", "instant", "http://127.0.0.1:9090", query
         return f"=> {value} " in cluster.client.run(*command, check=False).stdout
 
-    with cluster.client.spawn(*prometheus.argv) as program:
+    with cluster.client.spawn(*argv) as program:
         try:
             for query, value in PROMETHEUS_RESULTS.items():
                 conditions.until(functools.partial(has_result, query, value), query, WAIT_S, pause_s=1)
@@ -260,7 +262,7 @@ def test_members_wait_after_the_loss_of_two_volumes_until_an_operator_recovers_o
         shutil.rmtree(one.volume)
         one.volume.mkdir()
         one.environment["TIERCAST_CLUSTER_ADDRESS"] = "tiercast.other.svc"
-    texts = {"tiercast-N": owner.name, "tiercast-members.$(NAMESPACE).svc": named_hosts.DOMAIN}
+    texts = {"RELEASE-N": owner.name, "RELEASE-members.$(NAMESPACE).svc": named_hosts.DOMAIN}
     owner.run(*manifests.Manifest("restore.yaml", cluster.volumes, texts).argv)
     cluster.start(*(one for one in cluster.members if one is not owner))
     add_empty_members(cluster, owner, "ada")

@@ -62,7 +62,7 @@ async def test_its_holder_renews_it_for_as_long_as_it_was_made_for() -> None:
 
 
 async def test_the_first_certificate_renews_the_token_even_after_it_has_expired() -> None:
-    """examples/kubernetes/renew-token.yaml does not store the later certificates."""
+    """A job that renews the token from a read-only mount cannot store the later certificates."""
     world, served, answer = await made(request_pem=REQUEST)
     for days in (9, 18, 27):
         world.clock.now += 9 * DAY_S
