@@ -41,6 +41,7 @@ RULES = {
 }
 """The page that states everything in a command's help. The entry has only the summary and a link to that page."""
 GUIDES = {
+    "admin pods": "../reference/pod-login.md",
     "artifact": "artifacts.md",
     "backup": "recovery.md#create-a-backup",
     "bundle": "fleet.md#update-an-offline-site",
@@ -60,7 +61,6 @@ GUIDES = {
     "maintenance": "changes.md#put-a-server-into-maintenance",
     "migration": "migrations.md#control-a-migration",
     "notify": "monitoring.md#notifications",
-    "pods": "../reference/pod-login.md",
     "restart": "fleet.md#restart-programs",
     "rollout": "rollouts.md#control-a-rollout",
     "run": "jobs.md#run-a-job-now",

@@ -39,7 +39,7 @@ _RESULT_FORMS = ("table", "json", "yaml")
 _FORMS = ("table", "wide", "json", "yaml", "name")
 
 
-@click.group(cls=command_group.Group)
+@click.group(cls=command_group.Group, commands=command_group.LazyCommands({"pods": f"{__package__}.pods:pods"}))
 def admin() -> None:
     """Manage user accounts, service accounts and API tokens.
 

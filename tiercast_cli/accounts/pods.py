@@ -1,4 +1,4 @@
-"""Defines `tiercast pods`, which decides which Kubernetes pods may log in with their service accounts."""
+"""Defines `tiercast admin pods`, which decides which Kubernetes pods may log in with their service accounts."""
 
 from typing import Any
 
@@ -44,13 +44,13 @@ def show(form: str) -> int:
         header = ("SERVICE ACCOUNT", "ROLE", "SESSIONS", "SCOPES FROM THE CHART", "ADDED SCOPES")
         console.say_coloured(["", *printing.table(header, rows)])
     else:
-        console.message("no pod can log in yet; run: tiercast pods allow NAMESPACE/NAME --scope SCOPE")
+        console.message("no pod can log in yet; run: tiercast admin pods allow NAMESPACE/NAME --scope SCOPE")
     for warning in current.warnings:
         console.message(f"warning: {warning}")
     return exits.Exit.OK
 
 
-@pods.command(epilog=options.examples("tiercast pods allow shop/web --scope kv:shop/:r --scope reveal:shop/"))
+@pods.command(epilog=options.examples("tiercast admin pods allow shop/web --scope kv:shop/:r --scope reveal:shop/"))
 @click.argument("service_account", metavar="NAMESPACE/NAME")
 @click.option(
     "--scope",
@@ -82,7 +82,7 @@ def remove(service_account: str, form: str) -> int:
     return _post(session.current(), "/service-accounts/remove", {"service_account": service_account}, form)
 
 
-@pods.command(epilog=options.examples("tiercast pods configure --issuer https://oidc.example.com/clusters/main"))
+@pods.command(epilog=options.examples("tiercast admin pods configure --issuer https://oidc.example.com/clusters/main"))
 @click.option("--issuer", required=True, metavar="URL", help="Trust the cluster with this service account issuer.")
 @click.option("--audience", default=api.AUDIENCE, show_default=True, help="Accept only tokens with this audience.")
 @click.option("--ca", metavar="FILE", help="Verify the issuer with the CA in FILE, not with the operating system's.")

@@ -14,7 +14,7 @@ from coordinator.auth import pods
 from coordinator.request import authentication
 
 _SUBJECT_PREFIX = "system:serviceaccount:"
-_PROJECTION = "mount a projected `serviceAccountToken` with the audience that `tiercast pods show` prints"
+_PROJECTION = "mount a projected `serviceAccountToken` with the audience that `tiercast admin pods show` prints"
 
 
 class Pod(msgspec.Struct, frozen=True):
@@ -52,7 +52,7 @@ def _key_set(stored: bytes) -> jwk.KeySet:
 def _claim_error(account: str, claim: str, settings: pods.Settings) -> authentication.RejectedProofError:
     clocks = "check the clocks of the coordinator and of the Kubernetes control plane"
     fault, hint = {
-        "iss": (f"does not come from the issuer {settings.issuer}", "compare it with `tiercast pods show`"),
+        "iss": (f"does not come from the issuer {settings.issuer}", "see `tiercast admin pods show`"),
         "aud": (f"does not have the audience {settings.audience}", _PROJECTION),
         "exp": ("has expired", "check that the kubelet reaches the Kubernetes API, and that the mount has no subPath"),
     }.get(claim, ("is not valid yet", clocks))

@@ -45,7 +45,7 @@ async def log_in(ctx: context.RequestContext, caller: context.Caller, request: a
         ctx.component(upkeep.Upkeep).wants_keys = True
         raise errors.UnauthenticatedError(
             f"the service account token is not signed with a known key of the issuer {current.issuer}",
-            hint="check that the pod runs in the cluster that `tiercast pods show` names",
+            hint="check that the pod runs in the cluster that `tiercast admin pods show` names",
         ) from None
     async with ctx.lock_for_change():
         latest = await settings.require_settings(ctx)
@@ -56,7 +56,7 @@ async def log_in(ctx: context.RequestContext, caller: context.Caller, request: a
                 pods.NAME_PREFIX + pod.service_account,
                 f"the service account {pod.service_account} has no scopes",
                 "add it to `apps` in the values of the Helm chart, or ask an administrator to run "
-                f"`tiercast pods allow {pod.service_account} --scope SCOPE`",
+                f"`tiercast admin pods allow {pod.service_account} --scope SCOPE`",
             )
         record = await _extend_session(ctx, pod) or await _start_session(ctx, caller, pod, granted)
     return stored_tokens.issued_response(record, _derive_token(ctx, record.id, record.created))

@@ -32,7 +32,7 @@ async def require_settings(ctx: context.RequestContext) -> pods.Settings:
     if current is None:
         raise errors.NotFoundError(
             "the login of pods is not configured",
-            hint="ask an administrator to name the Kubernetes cluster with `tiercast pods configure`",
+            hint="ask an administrator to name the Kubernetes cluster with `tiercast admin pods configure`",
         )
     return current
 
@@ -145,7 +145,7 @@ async def remove(ctx: context.RequestContext, caller: context.Caller, request: a
         if name not in before.added and name in before.from_chart:
             raise errors.RefusedError(f"the scopes of {name} come from the Helm chart", hint=_CHANGE_THE_VALUES)
         if name not in before.added:
-            hint = findings.suggest(name, before.added, "run `tiercast pods show` to see the service accounts")
+            hint = findings.suggest(name, before.added, "run `tiercast admin pods show` to see the service accounts")
             raise errors.NotFoundError(f"the service account {name} has no scopes", hint=hint)
         after = msgspec.structs.replace(before, added={key: one for key, one in before.added.items() if key != name})
         detail = f"removed the scopes of {name}"
