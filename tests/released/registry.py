@@ -437,6 +437,7 @@ PARTIAL_READERS: dict[str, tuple[Any, ...]] = {
     "answer servers.enroll": (enroll.Enrollment,),
     "answer domains.export": (domains._Export,),
     "answer kv.txn": (client_operations._Committed,),
+    "answer people.pod-login": (https._Session,),
     "problem": (api_client.Problem, https._ApiErrorFields),
     "saved settings of a role": (saved_settings._Header,),
     "freeze of a site": (settings_feed._Freeze,),
