@@ -19,7 +19,7 @@ from bench.demo import addresses, cleanup, cluster, story
 from bench.kv import load
 from tiercast import errors
 
-OFFICE: Final = addresses.ServerAddress("office", "central", "127.0.48.1")
+HEAD_OFFICE: Final = addresses.ServerAddress("office", "central", "127.0.48.1")
 SHOPS: Final = [addresses.ServerAddress(f"b{one}-a", f"b{one}", f"127.0.48.1{one}") for one in range(1, 6)]
 REPLICAS: Final = 3
 WARM_UP_S: Final = 70.0  # a program's first values are on probation for a minute
@@ -56,7 +56,7 @@ def _start_shops(world: cluster.World) -> None:
     (file := world.root / "shops.json").write_text(json.dumps(document), encoding="utf-8")
     _run(world, "apply", str(file), "--yes", "--wait", "none")
     for place in SHOPS:
-        servers.join(world, OFFICE, place)
+        servers.join(world, HEAD_OFFICE, place)
         world.start(place.name)
 
 
@@ -65,11 +65,11 @@ def _are_current(world: cluster.World, folder: str, count: int) -> bool:
 
 
 def _start(world: cluster.World) -> None:
-    servers.start_first_server(world, OFFICE)
+    servers.start_first_server(world, HEAD_OFFICE)
     for folder in ("python", "node", "till"):
         _apply(world, folder, price=1, pool=8)
     _start_shops(world)
-    python, host = str(pathlib.Path(cluster.command()).with_name("python")), OFFICE.address
+    python, host = str(pathlib.Path(cluster.command()).with_name("python")), HEAD_OFFICE.address
     for port in map(str, range(_FIRST_PORT, _FIRST_PORT + REPLICAS)):
         world.launch("python", [python, "-c", _PYTHON, str(world.root / "prices")])
         options = ("--restart", "--turns", "web", "--env-prefix", "WEB_", "--ready", f"http://{host}:{port}/")
@@ -137,7 +137,7 @@ def measure(*, has_short_times: bool) -> list[measures.Measure]:
     """Return one sample of each wait. The short times of a development server only test the benchmark."""
     if not shutil.which("node"):
         raise errors.UsageError("Node.js is not installed", hint="install the package nodejs")
-    places = {one.name: one for one in (OFFICE, *SHOPS)}
+    places = {one.name: one for one in (HEAD_OFFICE, *SHOPS)}
     with cluster.World(places, branches.COMMAND_S, has_short_times=has_short_times) as world:
         _start(world)
         time.sleep(0 if has_short_times else WARM_UP_S)
