@@ -139,7 +139,7 @@ async def _write_unless_used(api: transport.Transport, send: _Send) -> _Committe
     if (channel := api.channel) is None or not channel.is_old_until or time.monotonic() >= channel.is_old_until:
         try:
             return (await send(True)).as_(_Committed)
-        except errors.UsageError as error:
+        except errors.TiercastError as error:  # a web role rejects the field with another code than a coordinator
             if unsupported.parse_error_detail(error.message) != _LACKS_CONDITION:
                 raise
         if channel is not None:

@@ -303,7 +303,14 @@ def test_a_coordinator_of_the_previous_release_writes_at_once(folder, monkeypatc
         prefix: bool = False
 
     def restrict(handle):
-        return lambda ctx, caller, body: dispatch.decode(body, Earlier) and handle(ctx, caller, body)
+        async def respond(ctx, caller, body):
+            try:
+                dispatch.decode(body, Earlier)
+            except tiercast.UsageError as error:
+                raise (error if path == "direct" else tiercast.TiercastError(error.message)) from None
+            return await handle(ctx, caller, body)
+
+        return respond
 
     for verb in (V.KV_PUT, V.KV_DELETE):
         monkeypatch.setitem(dispatch.VERBS, verb, restrict(dispatch.VERBS[verb]))
