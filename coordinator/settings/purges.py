@@ -68,7 +68,8 @@ async def _compact(access: operations.Access, caller: context.Caller, revision: 
     )
     if not is_permitted or access.space.external is not None:
         return False
-    await access.space.usage.catch_up(revision)  # the histories of other keys must miss no change
+    # The histories of other keys must miss no change. They never reach a revision that wrote no user's key.
+    await access.space.usage.catch_up(min(revision, access.space.history.written))
     with contextlib.suppress(errors.ConflictError):  # it is already compacted
         await access.space.store.compact(revision)
     return True
