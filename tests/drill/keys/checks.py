@@ -16,6 +16,7 @@ UNUSED_CALLS = {
     **dict.fromkeys(("Registration.begin", "Registration.end"), _THROUGH_RUNTIME),
     **dict.fromkeys(("Watch.send", "Watch.throw", "aio.Watch.asend", "aio.Watch.athrow"), _GENERATOR),
     **dict.fromkeys(("Client.settings", "aio.Client.settings"), "the worker of `settings_readers` calls it"),
+    **dict.fromkeys(("Client.update", "aio.Client.update"), "it submits a change like the commands of `writers`"),
     "Lease.guard": "every lock and registration calls it",
     "Lease.is_inherited": "it differs only in a forked child, and every release of a lease reads it",
 }
