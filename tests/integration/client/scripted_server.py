@@ -43,6 +43,9 @@ class Server:
     async def on_keys(self, _request, _body):
         return {"revision": 5, "items": self.items}
 
+    async def on_put(self, request, body):
+        return await self.on_txn(request, body)
+
     async def on_txn(self, request, _body):
         self.writes.append(request.headers["Idempotency-Key"])
         if self.dropped_responses:
