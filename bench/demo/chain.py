@@ -1,9 +1,11 @@
 """The system of `tiercast demo --web`: a head office and five branches, one of which is offline."""
 
 import json
+import shutil
 import webbrowser
 
-from bench.demo import addresses, cluster, output, story
+from bench.demo import addresses, cluster, output, story, till
+from tiercast.common import settings
 
 _SITES = ("hq", "berlin", "lisbon", "oslo", "prague", "vienna")
 PLACES = {
@@ -36,6 +38,16 @@ templates:
       reload: SIGCONT
       applied: ["true"]
       ready: {tcp: 8080}
+  till:
+    type: process
+    params:
+      command: [python3, -u, "{artifact:till}/till.py", "{address}"]
+      artifacts: {till: till/1}
+      settings: till/
+      ready: {tcp: 8081}
+      metrics: {port: 8081}
+
+keys: {publish: [till/]}
 
 site_templates:
   branch:
@@ -46,9 +58,10 @@ site_templates:
     roles:
       ic: {type: ic, order: 1}
       shop: {like: shop}
+      till: {like: till}
       disk-use: {type: job, params: {command: [df, -h, .], schedule: "*/5 * * * *"}}
     structure:
-      a: [ic, shop, disk-use]
+      a: [ic, shop, till, disk-use]
 
 servers:
   hq-a: {interfaces: {lan: HEAD_OFFICE}}
@@ -64,6 +77,14 @@ structure:
 sites:
   hq: {type: master_communication, domains: [acme]}
 """
+
+
+class World(cluster.World):
+    """Unlike the other demo, this one gives a change its real trial and its watch."""
+
+    def __init__(self) -> None:
+        super().__init__(PLACES)
+        del self._environment[settings.QUICK_READINESS]
 
 
 def document() -> str:
@@ -93,7 +114,7 @@ def start(demo: story.Story) -> None:
             token = json.loads(demo.run("token", "create", "--server", place.name, "-o", "json").out)
             demo.run("server", "join", token["line"], "--at", token["at"][0], "--dir", str(world.directory(place.name)))
             world.start(place.name)
-    with demo.show.step("store a key, a secret and an artifact"):
+    with demo.show.step("store settings, a secret and artifacts"):
         _store_examples(demo)
     with demo.show.step("apply chain.yaml"):
         (world.root / "chain.yaml").write_text(document(), encoding="utf-8")
@@ -103,15 +124,16 @@ def start(demo: story.Story) -> None:
 
 
 def _store_examples(demo: story.Story) -> None:
-    """Store the secret and the artifact that the demo's document uses. Also store a key, so that no page of the web
-    UI is empty.
-    """
+    """Store the settings, the secret and the artifacts that the demo's document uses, and a key without readers."""
     pictures = demo.world.root / "pictures"
     pictures.mkdir()
     (pictures / "logo.svg").write_text('<svg xmlns="http://www.w3.org/2000/svg"/>\n', encoding="utf-8")
     demo.run("artifact", "put", str(pictures), "--name", "pictures/1")
     demo.run("secret", "put", "shop/database", "--generate")
     demo.run("kv", "put", "shop/opening-hours", "08:00-20:00")
+    demo.run("artifact", "put", str(shutil.copy(till.__file__, demo.world.root)), "--name", "till/1")
+    for name, value in (("printer", "usb1"), ("discount", "10")):
+        demo.run("kv", "put", f"till/{name}", value)
 
 
 def open_web_ui(world: cluster.World, console: output.Show) -> None:
@@ -125,3 +147,5 @@ def open_web_ui(world: cluster.World, console: output.Show) -> None:
         opened = False
     console.print_line("opened the web UI in your browser" if opened else f"open this link within a minute: {link}")
     console.print_line("the browser warns about the certificate, because the demo has its own certificate authority")
+    console.print_line("to see a change on trial, open the folder till/ on the Keys page, and edit a key:")
+    console.print_line("  the printer usb2 passes, usb9 crashes the till, and a discount of 90 makes sales fail")

@@ -42,7 +42,7 @@ def demo(keep: bool, web: bool, store: str, verbose: bool = False) -> int:
     The demo keeps all its files in one temporary directory, and removes that directory at the end. The command
     exits with code 0 only if every check succeeded.
     """
-    from bench.demo import addresses, chain, cluster, engine, output, preflight  # noqa: PLC0415 slow imports
+    from bench.demo import chain, cluster, engine, output, preflight  # noqa: PLC0415 slow imports
 
     kind = engine.Kind(store)
     if web and store != "raft":
@@ -50,7 +50,7 @@ def demo(keep: bool, web: bool, store: str, verbose: bool = False) -> int:
     preflight.check(kind)
     console = output.Show(verbose=verbose)
     try:
-        with _terminable(), cluster.World(chain.PLACES if web else addresses.PLACES) as world:
+        with _terminable(), chain.World() if web else cluster.World() as world:
             closing = _web(world, console, kind) if web else _closing_line(world, console, kind, keep=keep)
     except KeyboardInterrupt:
         console.print_line("interrupted: all processes were stopped and the temporary directory was removed")

@@ -84,6 +84,7 @@ _ABOUT_QUERY = {
     ),
     "with_params": "Include the role's parameters.",
     "since": "Return only entries from this time on, as Unix time in seconds.",
+    "current": "List the changes that are running, are being watched, have a problem or have just ended.",
     "values": "Add the values that a running staged change replaces.",
     "who": "Return only entries of this account, as it is named in the audit log.",
     "verb": "Return only entries of this operation, such as cfg.apply.",
@@ -102,6 +103,7 @@ _QUERY: dict[str, dict[str, Any]] = {
     "schemas": _FLAG,
     "sections": _FLAG,
     "values": _FLAG,
+    "current": _FLAG,
     "short_values": _FLAG,
     "folders": _FLAG,
 }  # fmt: skip

@@ -27,6 +27,7 @@ class Progress:
         self.activated_at: dict[names.RolloutId, float] = {}
         """When this coordinator activated each revision."""
         self.waiting = WaitReason()
+        self.wait_ends_at: float | None = None
         self.replica_notes: dict[names.ServerId, str] = {}
         """What the latest pass has found out about the replicas on which each server's restart depends."""
         self.since = 0.0

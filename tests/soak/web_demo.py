@@ -21,7 +21,7 @@ PAGES = {
     "role/shop-berlin": "Serving HTTP", "tiers": "ic-berlin", "change": "chain.yaml", "rollout": "5 of 6 ready",
     "history": "Open five branches", "keys?folder=shop/": "opening-hours", "secret/shop%2Fdatabase": "shop-berlin",
     "artifact/pictures%2F1": "1 running", "join": "Create join token", "people": "administrator", "audit": "cfg.apply",
-    "jobs": "disk-use-berlin",
+    "jobs": "disk-use-berlin", "keys?folder=till/": "4 of 4 use the current revision",
 }  # fmt: skip
 """For each page, a text that appears only if the demo has set up what the page displays."""
 

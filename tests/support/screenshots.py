@@ -11,12 +11,13 @@ import sys
 import anyio
 from playwright.async_api import expect
 
+from tests.integration.web import tills as simulated_tills
 from tests.support import browser, mic_world, simulated_chain
-from tiercast.api import base, kv, secrets
+from tiercast.api import base, kv, secrets, staged_changes
 
 BRANCHES = 100
 STEP_S = 180  # if one screenshot takes longer than this, the script prints where it is stuck and exits
-MANUAL = {"overview", "sites", "role", "plan", "rollout"}
+MANUAL = {"overview", "sites", "role", "plan", "rollout", "change"}
 VARIANTS = (("light", 1280, 800), ("dark", 1280, 800), ("light", 390, 844), ("dark", 390, 844))
 PAGES = {
     "overview": "overview", "sites": "sites", "site": "site/b017", "servers": "servers", "server": "server/b017-a",
@@ -82,7 +83,7 @@ async def _change(camera, chain, text):
     await page.get_by_label("Files to upload").set_input_files(
         {"name": "chain.yaml", "mimeType": "", "buffer": text.encode()}
     )
-    await camera.take("change")
+    await camera.take("editor")
     await page.get_by_text("Rollout options").click()
     await page.get_by_role("textbox", name="Stages").fill("2, 25%, rest")
     await page.get_by_label("Stage unit").select_option("site")
@@ -105,6 +106,39 @@ async def _change(camera, chain, text):
     await camera.take("rollout")
 
 
+async def _settings(folder, everything):
+    """Show a change of settings on trial, during its watch, and after it has gone back."""
+    async with simulated_tills.running() as tills, browser.opened(tills.chain, locale="en-GB") as person:
+        camera, clock = Camera(person, folder, everything), tills.chain.world.clock
+
+        async def write(text):
+            change = staged_changes.NewChange(writes=(staged_changes.Write(key=f"{tills.folder}tax", value=text),))
+            with tills.watching():
+                await tills.chain.world.ask(tills.chain.mic, base.Verb.KV_STAGE, change, token=tills.token)
+
+        async def take(name, text):
+            await person.page.clock.set_system_time(clock.wall())
+            for page, address in (("", f"keys?folder={tills.folder}"), ("-rollout", "rollout")):
+                await person.go(address)
+                await expect(person.page.get_by_role("main")).to_contain_text(text)
+                await camera.take(name + page)
+
+        await tills.open_folder(title="checkout")
+        await person.login()
+        tills.is_worse_at = lambda values: values["tax"] == "91"
+        await write("91")
+        await take("change", "went back")
+        await write("21")
+        await take("trial", "Trying it")
+        with anyio.fail_after(mic_world.DEADLINE_S):
+            while not tills.ctx.kv.owned.staged[f"/kv/{tills.folder}".encode()].is_watched:
+                clock.now += 10
+                await anyio.sleep(0.6)
+        await take("watch", "watching")
+        tills.fail_late("tax", "21")
+        await take("late-failure", "during its watch")
+
+
 async def main(folder, everything):
     async with simulated_chain.running(BRANCHES) as chain, browser.opened(chain, locale="en-GB") as person:
         camera, text = Camera(person, folder, everything), await _history(chain)
@@ -121,6 +155,7 @@ async def main(folder, everything):
         await _change(camera, chain, text)
         await camera.take("overview-rollout", "overview")
         assert person.wrong == []
+    await _settings(folder, everything)
 
 
 if __name__ == "__main__":

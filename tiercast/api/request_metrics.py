@@ -9,6 +9,15 @@ from tiercast.common import limits
 IDLE, LIGHT, BUSY = "idle", "light", "busy"
 
 _Text = Annotated[str, msgspec.Meta(max_length=limits.DETAIL_CHARACTERS)]
+_Measure = Annotated[float, msgspec.Meta(ge=0, le=2**53)]
+
+
+class Figures(msgspec.Struct, frozen=True, kw_only=True):
+    """The requests of a period. A measure that is not known is null."""
+
+    requests: Annotated[int, msgspec.Meta(ge=0, le=2**53)]
+    error_share: _Measure | None = None
+    mean_s: _Measure | None = None
 
 
 class Summary(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -24,3 +33,6 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Whether that comparison is why the program rejects the latest values."""
     is_growing: bool = False
     """Whether the program's memory is well above its peak with the previous values, and still grows."""
+    before: Figures | None = None
+    """With `after`, what the last finished run with the latest values was compared with."""
+    after: Figures | None = None

@@ -7,7 +7,7 @@ from typing import Annotated
 
 import msgspec
 
-from tiercast.api import kv, site_values
+from tiercast.api import kv, request_metrics, site_values
 from tiercast.common import decoding, limits
 
 STAGES, STAGE_S = ("1", "10%", "rest"), 30.0
@@ -95,6 +95,28 @@ class Stage(msgspec.Struct, frozen=True, kw_only=True):
     """Those of `sites` at which no program is known to read the folder."""
 
 
+class Reach(msgspec.Struct, frozen=True, kw_only=True):
+    """What a change concerns, and how far it has come. The lists hold only the first names."""
+
+    keys: tuple[str, ...] = ()
+    """The names within the folder. They are left out unless the caller may read the whole folder."""
+    key_count: int = 0
+    sites: tuple[str, ...] = ()
+    """The sites that have been given the change."""
+    site_count: int = 0
+    is_in_folder: bool = False
+    """Whether the change has been written to the folder's own keys, so that their history shows it."""
+
+
+class Metrics(msgspec.Struct, frozen=True, kw_only=True):
+    """The requests of one program before a change and with it."""
+
+    program: str
+    before: request_metrics.Figures
+    after: request_metrics.Figures
+    is_worse: bool = False
+
+
 class Outcome(msgspec.Struct, frozen=True, kw_only=True):
     """How an earlier change has ended."""
 
@@ -105,6 +127,7 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
     cause: str = ""
     started: float = 0.0
     revision: int = 0
+    reach: Reach = Reach()
 
 
 class Change(msgspec.Struct, frozen=True, kw_only=True):
@@ -164,6 +187,9 @@ class Change(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the folder has had the change from the start, because all its readers were offline. Their sites keep the
     earlier values until their stage begins.
     """
+    reach: Reach = Reach()
+    metrics: Metrics | None = None
+    """Those of a program that has run worse with the change, or else of the busiest one that has finished a run."""
 
     @property
     def is_in_last_stage(self) -> bool:
@@ -211,9 +237,13 @@ class Found(msgspec.Struct, frozen=True, kw_only=True):
     """In the response to a read, what the next read can wait on."""
     has_gone_back: bool = False
     """In the response to a read, whether `change` went back, and is still the last change of the requested keys."""
+    current: tuple[Change, ...] | msgspec.UnsetType = msgspec.UNSET
+    """In the response to a read with `current`, the changes of all folders that overlap the prefix, if they are
+    running, are being watched, have a problem or have ended within ten minutes.
+    """
 
 
-class ReadChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class ReadChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
     """Asks for the last staged change of the folder `prefix`, or else of any folder that overlaps it."""
 
     prefix: str = ""
@@ -223,6 +253,8 @@ class ReadChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
     index: str = ""
     """With `wait_s`, the response is sent as soon as its `index` differs from this one."""
     wait_s: float = 0.0
+    current: bool = False
+    """Whether to return the list `current` instead of one change."""
 
 
 class Abort(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

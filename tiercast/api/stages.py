@@ -299,6 +299,8 @@ class StagesView(msgspec.Struct, frozen=True):
     """As `Release.current_revision`. `version` is later if another change has passed the rollout's active revision."""
     notes: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
     """Which failed roles are tried again, and which are not. Only the response to a retry has this field."""
+    stage_left_s: int | msgspec.UnsetType = msgspec.UNSET
+    """If the current stage is ready, for how much longer it must stay healthy."""
 
 
 class Confirm(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -24,6 +24,7 @@ PAUSE_S = 60.0  # between all other readings
 SHORTEST_RUN_S, LONGEST_RUN_S = 20.0, 80.0  # of the second and third run, which take twice as long as the first
 RECOVERY_S = 60.0  # for which the old values may run badly too, before the cause is taken to lie elsewhere
 BUSY_PER_S = 1.0  # at this rate, a minute shows a fault that fails a quarter of the requests
+LARGEST_FIGURE = 2.0**53  # in a report
 NO_BASELINE = "the requests before the change are not known"
 NO_CONTROL = "a run was worse, but no request was seen with the earlier values afterwards"
 UNCONFIRMED = "a run was worse, but too few requests were seen to confirm it"
@@ -64,6 +65,8 @@ class Experiment:
         self._memory = memory.Memory()
         self._caveat = ""
         """Why the probation of the newest values could show nothing."""
+        self._compared: comparison.Traffic | None = None
+        """The requests of the last finished run with the newest values."""
 
     @property
     def wants_old(self) -> bool:
@@ -93,6 +96,8 @@ class Experiment:
             is_suspect=self.is_suspect,
             is_worse=self.is_rejected,
             is_growing=self._memory.is_growing,
+            before=self._compared and _to_figures(self._before),
+            after=self._compared and _to_figures(self._compared),
         )
 
     def needs_last_reading(self, now: float) -> bool:
@@ -101,7 +106,7 @@ class Experiment:
 
     def on_change(self) -> None:
         """End the probation, because its values have been replaced or can no longer be compared."""
-        self.phase, self.figures, self._caveat = Phase.STEADY, "", ""
+        self.phase, self.figures, self._caveat, self._compared = Phase.STEADY, "", "", None
         self._is_on_probation = self.is_rejected = False
 
     def on_start(self, now: float, *, is_on_probation: bool) -> None:
@@ -182,12 +187,27 @@ class Experiment:
 
     def _leave(self, phase: Phase, figures: str) -> None:
         self.phase, self.figures, self._is_on_probation = phase, figures, False
+        self._keep_compared()
         self.on_stop()
 
     def _pass(self, caveat: str = "") -> None:
         assert self._run is not None
         self.on_change()
+        self._keep_compared()
         self._caveat, self._history = caveat, [] if self._run.was_reset else list(self._run.intervals)
+
+    def _keep_compared(self) -> None:
+        if self._run is not None and (traffic := self._run.measure()).size:
+            self._compared = traffic
+
+
+def _to_figures(traffic: comparison.Traffic) -> request_metrics.Figures:
+    """A program can export any number, and a report with one beyond the limit would be rejected."""
+    return request_metrics.Figures(
+        requests=round(min(traffic.size, LARGEST_FIGURE)),
+        error_share=traffic.error_share if traffic.requests else None,
+        mean_s=min(traffic.mean_s, LARGEST_FIGURE) if traffic.timed else None,
+    )
 
 
 class Warnings:

@@ -7,6 +7,7 @@ import { h, poll } from "./dom.js";
 import { live } from "./live.js";
 import { mayAdminister } from "./rights.js";
 import { table } from "./table.js";
+import { timeLeft, timeline } from "./timeline.js";
 import { badge, count, listing, look, releaseNumber, releaseState, runsNowhere, sum, time } from "./words.js";
 
 const IN_PROGRESS = new Set(["running", "paused", "stopped"]);
@@ -25,12 +26,13 @@ function displayedState({ id, releases = [] }, state) {
 }
 
 function stageList(view) {
-  const { stages, stage: current, state } = view;
-  return h("ol", { class: "stages" }, stages.map((stage, index) => h("li", { "aria-current": IN_PROGRESS.has(state) && index + 1 === current && "step" },
-    h("strong", {}, `Stage ${index + 1}${/^\d+$/.test(stage.stage) ? "" : `: ${stage.stage}`} `), badge(displayedState(view, stage.state)),
-    bar(`${stage.ready} of ${stage.servers} ready`, segments(stage), "progress"),
-    `${stage.ready} of ${stage.servers} ready`, stage.absent > 0 && `, ${stage.absent} offline`, stage.not_installed > 0 && `, ${stage.not_installed} not installed`,
-    h("small", {}, listing(stage.named, stage.servers, 3)))));
+  const { stages, stage: current, state, stage_left_s: leftS } = view;
+  return timeline(stages.map((stage, index) => ({
+    title: `Stage ${index + 1}${/^\d+$/.test(stage.stage) ? "" : `: ${stage.stage}`}`, state: displayedState(view, stage.state), isCurrent: IN_PROGRESS.has(state) && index + 1 === current,
+    details: [h("p", {}, listing(stage.named, stage.servers, 3)), bar(`${stage.ready} of ${stage.servers} ready`, segments(stage), "progress"),
+      h("small", {}, `${stage.ready} of ${stage.servers} ready`, stage.absent > 0 && `, ${stage.absent} offline`, stage.not_installed > 0 && `, ${stage.not_installed} not installed`),
+      index + 1 === current && leftS > 0 && h("small", {}, `This stage: ${timeLeft(leftS)}`)],
+  })));
 }
 
 function preparedDetails({ counts, servers, relays = [] }) {

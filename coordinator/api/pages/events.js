@@ -15,6 +15,7 @@ function sentence({ kind, author, message, reason, now, ...event }) {
   if (kind === "server") return `${event.server}${event.site ? ` (${event.site})` : ""}: ${now ? look(serverState(now)).label : "removed"}${why}`;
   if (kind === "stages" && now === "begun") return `The rollout of revision ${revision} (${reason}) was started${by}`;
   if (kind === "stages") return `Rollout of revision ${revision}: ${outcomeLabel(now)}${why}`;
+  if (kind === "settings") return `Change of the settings in ${reason}`;
   if (reason) return [event.site, event.server].filter(Boolean).length && kind !== "hold" ? `${event.server || event.site}${why}` : reason;
   return `${event.site}: ${countedStates(event.counts ?? {})}`;
 }

@@ -5,6 +5,7 @@
 import { get } from "./api.js";
 import { KV, readChange } from "./key_store.js";
 import { laggingSites, readPending } from "./pending_values.js";
+import { isOpen } from "./staged_change.js";
 
 const IDLE_MS_PER_SERVER = 20;
 const ACTIVE_MS_PER_SERVER = 5; // after a change, and while answers are missing
@@ -42,7 +43,7 @@ export function folderState(prefix, firstSite, draw) {
   }, progress, (ageMs, hasChanged) => ageMs >= pauseMs(state.use?.listed, hasChanged || isAwaited(state.use?.listed)));
   const loadSites = part("sites", async () => {
     const { schema, site, change, use } = state;
-    if (!schema?.is_owned || !(schema.has_sections || site || change?.state === "running")) return null;
+    if (!schema?.is_owned || !(schema.has_sections || site || isOpen(change))) return null;
     const whole = await get(`${KV}/sites`, { key: prefix });
     const own = site && await get(`${KV}/sites`, { key: prefix, site }).catch((problem) => {
       if (problem.code === "not_found") state.site = ""; // the site no longer gets the folder

@@ -1,5 +1,6 @@
 // The page of one key: its value, when it expires, and its history. Values may be confidential, so they are shown only on request.
 
+import { keyTrial } from "./change_notices.js";
 import { banner, buttons, card, empty, facts, keepCurrent, tried } from "./components.js";
 import { asked } from "./confirm.js";
 import { h, redrawn, refresh, show } from "./dom.js";
@@ -75,8 +76,10 @@ export async function key(main, { about, query, who }) {
     drawValue();
   }
   await load();
-  show(main, folderHeading("Keys", "keys", shortName(name)), alert, writes.element, content, details, past);
+  const trial = keyTrial(name, writes.shows);
+  show(main, folderHeading("Keys", "keys", shortName(name)), alert, writes.element, trial.element, content, details, past);
   const begun = takeRescued(`key ${name}`);
   if (begun || (query.has(item ? "edit" : "add") && isWritable)) await tried(alert, edit)(begun);
-  return keepCurrent(main, load);
+  const stopReloading = keepCurrent(main, load);
+  return () => { stopReloading(); trial.stop(); };
 }

@@ -3,8 +3,9 @@
 import { get } from "./api.js";
 import { buttons, card, empty, onDemand, withCode } from "./components.js";
 import { h } from "./dom.js";
-import { KV, keyAddress, shortName } from "./key_store.js";
+import { KV, keyAddress, readChange, shortName } from "./key_store.js";
 import { valueDifference, visible } from "./key_values.js";
+import { endingOf, isOpen } from "./staged_change.js";
 import { table } from "./table.js";
 import { listing, time } from "./words.js";
 
@@ -49,16 +50,31 @@ export function historyCard(history, item, revert, showsValues) {
     })));
 }
 
+// The history lacks the changes that ended before they were written, although their pilots have used the values.
+async function withdrawnChanges(prefix) {
+  const last = await readChange(prefix);
+  const changes = last ? [last, ...last.earlier].filter((one) => !isOpen(one) && one.reach?.site_count > 0 && !one.reach.is_in_folder) : [];
+  return changes.flatMap((change) => {
+    const { keys, key_count: total, sites, site_count: siteCount } = change.reach;
+    const own = keys.map((name) => last.prefix + name).filter((key) => key.startsWith(prefix));
+    const links = own.map((key, index) => [index > 0 && ", ", h("a", { href: keyAddress(key) }, visible(shortName(key)))]);
+    const what = h("span", { class: "warn" }, `Tried at ${listing(sites, siteCount)}, and ${endingOf(change)}`, h("small", { class: "values" }, visible(change.cause)));
+    return keys.length && !own.length && total === keys.length ? [] : [{ at: change.ended, cells: [own.length ? [links, total > keys.length && " and others"] : visible(shortName(last.prefix)), what, change.author, time(change.ended)] }];
+  });
+}
+
 // Leads to the keys that no longer exist, too. It displays no values.
 export function recentChanges(prefix) {
   return card("", onDemand("Recent changes", async () => {
-    const history = await readPage({ key: prefix, prefix: true, limit: RECENT });
+    const [history, withdrawn] = await Promise.all([readPage({ key: prefix, prefix: true, limit: RECENT }), withdrawnChanges(prefix)]);
     const name = ({ key, encoding, type }) => {
       if (type === "schema" || type === "sections") return visible(shortName(key));
       const text = encoding ? textKey(key) : key;
       return text === null ? `${key} (base64)` : h("a", { href: keyAddress(text) }, visible(shortName(text)));
     };
-    return [table("Recent changes", ["Key", "Change", "Account", "Time"], history.entries.map((entry) => [name(entry), action(entry), entry.account, time(entry.time)]),
+    const takeSince = (seconds) => withdrawn.splice(0, withdrawn.filter(({ at }) => at >= seconds).length).map(({ cells }) => cells);
+    const rows = history.entries.flatMap((entry) => [...takeSince(entry.time || 0), [name(entry), action(entry), entry.account, time(entry.time)]]);
+    return [table("Recent changes", ["Key", "Change", "Account", "Time"], [...rows, ...takeSince(0)],
       history.recorded ? empty("No changes are recorded") : empty("These keys have no history", turnOn())),
     history.next && h("p", { class: "quiet" }, "Older changes are listed on the page of each key.")];
   }));

@@ -9,6 +9,7 @@ export const KV = `${ADMIN}/kv`;
 export const fullName = (name) => (name.startsWith("/") ? name : ROOT + name);
 export const shortName = (key) => (key.startsWith(ROOT) && key[ROOT.length] !== "/" ? key.slice(ROOT.length) : key);
 export const keyAddress = (key) => `#/key/${encodeURIComponent(shortName(key))}`;
+export const folderAddress = (prefix) => `#/keys?folder=${encodeURIComponent(shortName(prefix))}`;
 export const mayWrite = (who, key) => key.startsWith(ROOT) && mayOperate(who, "kv", key);
 
 // Resolves to a key with its value, or to null if the key does not exist.
@@ -20,6 +21,9 @@ export const browse = (prefix, { limit, after, shortValues = false, folders }) =
 
 // Resolves to the last staged change that concerns a folder, or to null.
 export const readChange = async (prefix) => (await get(`${KV}/staged`, { prefix })).change ?? null;
+
+// Resolves to the changes that concern a prefix or a key, and that are running, are being watched, have a problem or have just ended.
+export const readChanges = async (prefix, isKey) => (await get(`${KV}/staged`, { prefix, key: isKey, current: true })).current ?? [];
 
 // Changes a key only if it is still at `revision`, so that nobody else's write is overwritten. 0 stands for a key that
 // does not exist, and the value null deletes the key. The coordinator decides whether the change goes in stages, but

@@ -7,16 +7,16 @@ import { isAwaited, pauseMs } from "./folder_state.js";
 import { KV, browse, readChange, shortName, submitWrite } from "./key_store.js";
 import { visible } from "./key_values.js";
 import { details, total } from "./settings_readers.js";
-import { abortButton, abortChange, changeBanner, sentence } from "./staged_change.js";
+import { abortButton, abortChange, changePicture, isOpen, isWatched, sentence } from "./staged_change.js";
 import { OUTAGE } from "./tables.js";
 import { guardEdits } from "./unsaved.js";
 import { count, listing } from "./words.js";
 
-const FOLLOW_MS = 500;
+const [FOLLOW_MS, WATCH_MS] = [500, 2000];
 const UNFINISHED = ["busy", "collecting", "unknown"]; // the outcomes after which a write is sent again
 const REASONS = 3;
 const UNREAD = "but the change has no effect on any reporting program";
-const WRITTEN = ["passed", "rejected", "stuck"]; // the states of a change whose values are in the folder
+const WRITTEN = ["passed", "untried", "rejected", "stuck"]; // the states of a change whose values are in the folder
 const deniedKeys = new Set(); // whose whole folder the user may not read; each denial is an entry of the audit log
 const sleep = (ms) => new Promise((done) => setTimeout(done, ms));
 
@@ -99,15 +99,15 @@ async function followAnswers(place, done, { key, value }, { revision, isUnread, 
   }, () => Math.max(FOLLOW_MS, pauseMs(listed, true)));
 }
 
-// Calls `draw` with each state of a change, and resolves to the last one.
-async function followChange(place, change, draw) {
+// Calls `draw` with each state of a change, until it no longer `goesOn`, and resolves to the last one.
+async function followChange(place, change, draw, goesOn = ({ state }) => state === "running") {
   draw(change);
   await repeat(place, async () => {
     const [last, { id, prefix }] = [await readChange(change.prefix), change];
     change = { prefix, ...[last, ...last?.earlier ?? []].find((one) => one?.id === id) ?? { id, state: "forgotten", cause: "the coordinator no longer knows its outcome" } };
     draw(change);
-    return change.state !== "running";
-  });
+    return !goesOn(change);
+  }, () => (change.state === "running" ? FOLLOW_MS : WATCH_MS));
   return change;
 }
 
@@ -159,13 +159,16 @@ export function keyWrites(reload, prefix = null) {
     }
     write.onAccepted?.();
     const outcome = h("div", {});
-    if (found.outcome === "staged") {
+    if (isOpen(found.change) || found.outcome === "staged") {
       followed.set(place, found.change.id);
       const abort = (change) => abortChange(change).catch((failure) => show(problem, trouble(failure)));
       show(place, outcome, problem);
-      const ended = await followChange(outcome, found.change, (one) => one.state === "running" && refresh(outcome, changeBanner(subject, one, abortButton(one, abort))));
+      const draw = (one) => refresh(outcome, h("section", { class: "card" }, changePicture(subject, one, abortButton(one, abort))));
+      const ended = await followChange(outcome, found.change, (one) => one.state === "running" && draw(one));
       if (place.isConnected) await readAgain();
-      show(outcome, changeBanner(subject, ended));
+      const mayGoBack = (one) => isOpen(one) || isWatched(one);
+      if (mayGoBack(ended)) followChange(outcome, ended, draw, mayGoBack);
+      else draw(ended);
       return WRITTEN.includes(ended.state) ? "saved" : "dropped";
     }
     await readAgain();

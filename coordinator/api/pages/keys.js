@@ -6,7 +6,7 @@ import { folderState } from "./folder_state.js";
 import { folderHeading } from "./folders.js";
 import { deleteKey, valueInput, writeForm } from "./key_editor.js";
 import { recentChanges } from "./key_history.js";
-import { browse, fullName, keyAddress, mayWrite, shortName } from "./key_store.js";
+import { browse, folderAddress, fullName, keyAddress, mayWrite, shortName } from "./key_store.js";
 import { expiry, valueCell, visible } from "./key_values.js";
 import { keyWrites } from "./key_writes.js";
 import { settingsCard } from "./settings.js";
@@ -19,8 +19,6 @@ import { count } from "./words.js";
 const PAGE = 200;
 const [RELOAD_MS, LARGE_RELOAD_MS] = [1000, 5000]; // listing a folder of several pages reads the names of all keys
 const LAST_CHARACTER = "\u{10ffff}";
-
-const address = (prefix) => `#/keys?folder=${encodeURIComponent(shortName(prefix))}`;
 
 // Returns the folder below `prefix` that contains a key, or "" if the key is directly under the prefix.
 function folderOf({ key, encoding }, prefix) {
@@ -70,7 +68,7 @@ export async function keys(main, { query, who }) {
   let [pageCount, latest, rows, schema, isLarge] = [1, 0, new Map(), null, false];
 
   const nameInFolder = (key) => visible(key.slice(prefix.lastIndexOf("/") + 1) || key);
-  const folderRow = (folder) => ({ cells: [h("a", { href: address(folder) }, nameInFolder(folder)), h("span", { class: "quiet" }, "Folder"), "", "", ""] });
+  const folderRow = (folder) => ({ cells: [h("a", { href: folderAddress(folder) }, nameInFolder(folder)), h("span", { class: "quiet" }, "Folder"), "", "", ""] });
   const keyRow = (item) => {
     const button = (text, act, kind) => h("button", { class: kind, "aria-label": `${text} ${item.key}`, onclick: tried(alert, act) }, text);
     const expires = item.lease ? h("span", {}) : "";
@@ -109,7 +107,7 @@ export async function keys(main, { query, who }) {
       buttons(more && h("button", { onclick: tried(alert, () => { pageCount += 1; return draw(); }) }, "Load more")));
   }
   await draw();
-  const open = (event) => { event.preventDefault(); location.hash = address(search.value); };
+  const open = (event) => { event.preventDefault(); location.hash = folderAddress(search.value); };
   show(main, folderHeading("Keys", "keys", shortName(prefix)),
     h("form", { class: "filter", onsubmit: open }, h("label", {}, "Prefix ", search), h("button", {}, "Open"), h("label", {}, shortValues, " Show short values")),
     alert, writes.element, settings.warning, query.get("site") ? [sites.element, readers.element, settings.element] : [readers.element, settings.element, sites.element], listCard, prefix.startsWith("/kv/") && recentChanges(prefix), isWritable && newKeyForm(prefix, writes));

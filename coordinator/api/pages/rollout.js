@@ -1,6 +1,7 @@
-// The Rollout page: the current rollout with its controls, and its progress at each site.
+// The Rollout page: the current changes of settings, and the current rollout with its controls and its progress at each site.
 
 import { activation } from "./activation.js";
+import { settingsRollouts } from "./change_notices.js";
 import { bar, card, empty, heading, link, linkButton, loading, trouble } from "./components.js";
 import { watchRollout } from "./current_rollout.js";
 import { h, perFrame, refresh, show } from "./dom.js";
@@ -58,10 +59,10 @@ export function rollout(main, { who }) {
     lastStages = stages;
     draw();
   }, true);
-  const [activate, notices] = [activation(who, current.load), preparedNotices(who)];
+  const [activate, notices, settings] = [activation(who, current.load), preparedNotices(who), settingsRollouts(who, alert)];
   const fleet = watchFleet({}, draw);
   const unlisten = live.listen(draw);
   siteCard.hidden = true;
-  show(main, heading("Rollout", { actions: linkButton("History", "#/history") }), alert, notices.element, top, activate.element, siteCard, bottom);
-  return () => { current.stop(); activate.stop(); notices.stop(); fleet.stop(); unlisten(); draw.cancel(); };
+  show(main, heading("Rollout", { actions: linkButton("History", "#/history") }), alert, notices.element, settings.element, top, activate.element, siteCard, bottom);
+  return () => { current.stop(); activate.stop(); notices.stop(); settings.stop(); fleet.stop(); unlisten(); draw.cancel(); };
 }

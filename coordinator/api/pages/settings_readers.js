@@ -6,7 +6,7 @@ import { pauseMs } from "./folder_state.js";
 import { shortName } from "./key_store.js";
 import { visible } from "./key_values.js";
 import { invalidSites } from "./settings_sites.js";
-import { abortButton, abortChange, changeBanner, reachedSites, sitesOf } from "./staged_change.js";
+import { abortButton, abortChange, changePicture, isOpen, isWatched, reachedSites, sitesOf, subjectOf } from "./staged_change.js";
 import { compareNames, table } from "./table.js";
 import { age, badge, count, listing } from "./words.js";
 
@@ -102,16 +102,16 @@ export function readersCard(prefix, mayAbort, alert, writes, reload) {
   }
   // The end of a change stays on the page if the user has seen the change run, or if it still needs attention.
   function changes({ change, use }) {
-    if (change?.state === "running") watched = change.id;
+    if (isOpen(change) || isWatched(change)) watched = change.id;
     const isShown = change && (change.id === watched || change.has_problem || strandedSites(change, use?.listed).length > 0);
     const below = (use?.listed.staged ?? []).filter((one) => one.prefix !== change?.prefix);
     return [isShown && change, ...below].filter((one) => one && !writes.shows(one.id)).map((one) =>
-      changeBanner(`The change${one.prefix === prefix ? "" : ` of ${visible(shortName(one.prefix))}`} by ${one.author}`, one, mayAbort(one.prefix) && abortButton(one, abort)));
+      changePicture(one.prefix === prefix ? subjectOf(one) : `The change of ${visible(shortName(one.prefix))} by ${one.author}`, one, mayAbort(one.prefix) && abortButton(one, abort)));
   }
   function draw(state) {
     const { schema, change, use, problems } = state;
     const { listed, delivery } = use ?? {};
-    const running = change?.state === "running" && prefix.startsWith(change.prefix) && change;
+    const running = isOpen(change) && prefix.startsWith(change.prefix) && change;
     const published = { "": "No", partly: h("span", { class: "warn" }, "Only partly, so local programs cannot read it"), wholly: "Yes" }[schema?.published];
     const failure = [problems.use, problems.change].find((one) => one && !["not_found", "not_allowed"].includes(one.code));
     refresh(element, failure && trouble(failure), listed && (schema || change?.prefix === prefix || listed.readers.some((one) => one.prefix === prefix)) && card("Delivery", h("div", { class: "delivery" },

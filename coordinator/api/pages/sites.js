@@ -1,6 +1,7 @@
 // The Sites page, which has a tile for each site, and the page of one site.
 
 import { CFG, get } from "./api.js";
+import { siteTrials } from "./change_notices.js";
 import { banner, card, empty, facts, filters, heading, linkButton, textInput, trouble } from "./components.js";
 import { changeDetector, h, keepInAddress, perFrame, refresh, show } from "./dom.js";
 import { eventList } from "./events.js";
@@ -119,7 +120,8 @@ export function site(main, { about: [name = ""], who }) {
   });
   const fleet = watchFleet({ site: name }, draw);
   if (who.central) get(`${CFG}/past-events`, { site: name, limit: 20 }).then(({ events }) => { past = events; draw(); }, () => null);
-  show(main, top, card("Servers", list.element), roles.above, card("Roles", roles.element), settings.element, history, maintenanceForm(who, "site", name));
+  const trials = siteTrials(name, who);
+  show(main, top, trials.element, card("Servers", list.element), roles.above, card("Roles", roles.element), settings.element, history, maintenanceForm(who, "site", name));
   draw();
-  return () => { fleet.stop(); roles.stop(); settings.stop(); draw.cancel(); };
+  return () => { fleet.stop(); roles.stop(); settings.stop(); trials.stop(); draw.cancel(); };
 }

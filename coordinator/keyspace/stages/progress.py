@@ -1,6 +1,6 @@
-"""Says who is trying a change, for the commands that follow it."""
+"""Says who is trying a change and how their requests fare, for the commands and the pages that follow it."""
 
-from coordinator.keyspace.stages import observations, record
+from coordinator.keyspace.stages import metric_vetoes, observations, record
 from tiercast.api import readers, staged_changes
 from tiercast.common import wording
 
@@ -16,6 +16,17 @@ def describe_trying(change: staged_changes.Change, seen: observations.Observatio
     places = sorted({one.site for one in trying})
     suffix = f" at {wording.listing(places, 3)}" if all(places) else ""
     return f"{len(trying)} processes{suffix}" if trying else ""
+
+
+def find_metrics(change: staged_changes.Change, seen: observations.Observation) -> staged_changes.Metrics | None:
+    """Return the figures of a program that has run worse with the change, or else of the busiest one that has it."""
+    sites, found = {*change.reached_sites, *[record.CLIENTS] * change.is_written}, []
+    for one in (one for one in seen.programs if one.site in sites):
+        is_worse = metric_vetoes.is_worse(one) or metric_vetoes.is_suspect(one)
+        if (own := one.metrics) and own.before and own.after and (is_worse or one.state == readers.CURRENT):
+            program = observations.describe(one)
+            found.append(staged_changes.Metrics(program=program, before=own.before, after=own.after, is_worse=is_worse))
+    return max(found, key=lambda one: (one.is_worse, one.after.requests), default=None)
 
 
 def _has_change(one: readers.Reader) -> bool:

@@ -14,10 +14,11 @@ from coordinator.keyspace.sites import sections
 from coordinator.keyspace.stages import proofs, withdrawals
 from coordinator.store import commands, port
 from tiercast.api import staged_changes
-from tiercast.common import wording
+from tiercast.common import key_names, wording
 from tiercast_core.propagation.keys import messages
 
 EARLIER: Final = 10  # outcomes of previous changes
+NAMED: Final = 10  # keys, and also sites, in the `reach` of a change
 CLIENTS: Final = ""  # the site of the coordinator's clients, which read the base
 _Withdrawal = withdrawals.Withdrawal  # within `Record`, fields hide the modules
 _Proof = proofs.Proof
@@ -141,6 +142,20 @@ class Record(msgspec.Struct, frozen=True):
                 found |= dict.fromkeys(sites, messages.Trial(change.prefix.encode(), first, phase))
         return found
 
+    def list_staged_names(self) -> set[bytes]:
+        """Return the names of the keys that the change writes, in the base or in any section."""
+        return {*self.new.values, *list_changed_names(self.old.sections, self.new.sections)}
+
+    def find_reach(self) -> staged_changes.Reach:
+        names, sites = (
+            [one for one in self.list_staged_names() if not key_names.is_type_marker(one)],
+            self.change.reached_sites,
+        )
+        return staged_changes.Reach(
+            keys=tuple(one.decode(errors="replace") for one in sorted(names)[:NAMED]), key_count=len(names),
+            sites=tuple(sites[:NAMED]), site_count=len(sites), is_in_folder=self.change.is_in_folder,
+        )  # fmt: skip
+
     def with_change(self, **fields: object) -> Record:
         return msgspec.structs.replace(self, change=msgspec.structs.replace(self.change, **fields))
 
@@ -162,7 +177,7 @@ class Record(msgspec.Struct, frozen=True):
         return msgspec.structs.replace(self, proofs=proofs.add(self.proofs, found))
 
     def ended(self, wall: float, **fields: object) -> Record:
-        change = self.with_change(ended=wall, watched_until=0.0, **fields).change
+        change = self.with_change(ended=wall, watched_until=0.0, reach=self.find_reach(), **fields).change
         has_gone_back = change.state in {staged_changes.WENT_BACK, staged_changes.ABORTED}
         failed = self.transition.after if self.transition and change.state != staged_changes.PASSED else b""
         return Record(
@@ -181,6 +196,8 @@ class Stored:
     def __init__(self, item: port.KeyValue) -> None:
         self.revision, self._data, self.size_bytes = item.mod_revision, item.value, len(item.value)
         self.waits_for, self.trying = staged_changes.FIRST_REPORTS, ""
+        self.metrics: staged_changes.Metrics | None = None
+        """From the latest reports of the programs."""
 
     @functools.cached_property
     def record(self) -> Record:
@@ -192,7 +209,8 @@ class Stored:
             undone_at=record.undone_at or self.revision if record.undone else 0,
         )
         is_commit = record.change.state == staged_changes.RUNNING and record.change.is_written
-        return record.with_change(revision=self.revision) if is_commit else record
+        record = record.with_change(revision=self.revision) if is_commit else record
+        return record.with_change(reach=record.find_reach()) if record.new.names else record
 
     @property
     def change(self) -> staged_changes.Change:
@@ -222,11 +240,9 @@ class Stored:
             first, last = self.change.stages
             waits_for = f"{'a run' if first.sites else 'a program'} at {wording.listing(first.sites or last.sites)}"
             return self.record.with_change(state=staged_changes.UNTRIED, waits_for=waits_for).change
-        return (
-            self.record.with_change(waits_for=self.waits_for, trying=self.trying).change
-            if self.is_running
-            else self.change
-        )
+        if self.is_running:
+            return self.record.with_change(waits_for=self.waits_for, trying=self.trying, metrics=self.metrics).change
+        return self.record.with_change(metrics=self.metrics).change if self.is_watched else self.change
 
     @functools.cached_property
     def new_sections(self) -> sections.Sections | None:
@@ -236,7 +252,7 @@ class Stored:
     @functools.cached_property
     def staged_names(self) -> set[bytes]:
         """The names of the keys that a running change writes, in the base or in any section."""
-        return {*self.record.new.values, *list_changed_names(self.record.old.sections, self.record.new.sections)}
+        return self.record.list_staged_names()
 
     def writes_any(self, selected: Iterable[tuple[bytes, bool]]) -> bool:
         """Return whether the change writes one of some keys, each of which comes with whether it is a prefix."""
@@ -256,13 +272,5 @@ def _list_values(text: bytes | None) -> set[tuple[str, str, str | None]]:
 
 def outcomes(last: staged_changes.Change) -> tuple[staged_changes.Outcome, ...]:
     """Return the field `earlier` of the change that follows an ended one."""
-    own = staged_changes.Outcome(
-        id=last.id,
-        author=last.author,
-        state=last.state,
-        ended=last.ended,
-        cause=last.cause,
-        started=last.started,
-        revision=last.revision,
-    )
+    own = staged_changes.Outcome(**{name: getattr(last, name) for name in staged_changes.Outcome.__struct_fields__})
     return (own, *last.earlier)[:EARLIER]

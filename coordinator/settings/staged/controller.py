@@ -232,9 +232,11 @@ async def _observe(
     change = run.stored.change
     canary_s = max(change.stage_s, change.probation_s)
     with run.waiting():
-        return await surveys.observe(
+        seen = await surveys.observe(
             ctx, surveys.Question(change.prefix, run.stored.revision, sites, hold_s, includes_clients, canary_s)
         )
+        run.stored.metrics = progress.find_metrics(change, seen)
+        return seen
 
 
 async def _watch(ctx: context.RequestContext, run: _Run, evaluator: verdicts.StageEvaluator, hold_s: float) -> None:

@@ -146,7 +146,7 @@ async def _start(
     ended = await held.replace(steps.Ending(staged_changes.SUPERSEDED, cause), successor, own.list_folder_records())
     if ended.state == staged_changes.STUCK:
         return _Found(outcome=staged_changes.CONFLICT)
-    return _describe(own, running, draft, own.access.space.owned.staged[folder].change)
+    return _describe(own, running, draft, steps.describe(own.access.space.owned.staged[folder], own.access.rights))
 
 
 def _describe(

@@ -37,6 +37,10 @@ async def read(
     name = key_access.full_prefix(key_access.decode_text(request.prefix, ""))
     if not (name in space.owned.staged and any(one.startswith(name) for one in readable)):
         access.rights.check_read(name)
+    if request.current:
+        since = ctx.clock.wall() - staged_changes.WATCH_S
+        changes = (one for one in space.owned.staged_changes_of([(name, is_prefix)]) if _is_current(one, since))
+        return staged_changes.Found(current=tuple(steps.describe(one, access.rights) for one in changes))
     with anyio.move_on_after(min(request.wait_s, operations.WAIT_S)):
         while ctx.is_writable and _index(_find_change(space, name, is_prefix=is_prefix)) == request.index:
             await ctx.notifier.wait_for_change()
@@ -50,6 +54,10 @@ async def read(
         change = msgspec.structs.replace(change, values=await anyio.to_thread.run_sync(inverse.describe, stored.record))
         access.charge(len(change.values))
     return msgspec.structs.replace(found, change=change, has_gone_back=_has_gone_back(space, name, is_prefix=is_prefix))
+
+
+def _is_current(stored: record.Stored, since: float) -> bool:
+    return stored.is_running or stored.is_watched or stored.change.has_problem or stored.change.ended > since
 
 
 def _has_gone_back(space: transactions.Keyspace, name: bytes, *, is_prefix: bool) -> bool:

@@ -148,10 +148,13 @@ def name_keys(named: Sequence[bytes], rights: key_access.Rights) -> str:
 
 
 def describe(stored: record.Stored, rights: key_access.Rights) -> staged_changes.Change:
-    """Leave out the reason, which can quote any value, unless the caller may read the whole folder."""
+    """Leave out the reason, which can quote any value, and the keys, unless the caller may read the whole folder."""
     change = stored.describe()
-    is_readable = change.prefix.encode().startswith(rights.prefixes(writes=False))
-    return change if is_readable else msgspec.structs.replace(change, reason="")
+    if change.prefix.encode().startswith(rights.prefixes(writes=False)):
+        return change
+    replace = msgspec.structs.replace
+    earlier = tuple(replace(one, reach=replace(one.reach, keys=())) for one in change.earlier)
+    return replace(change, reason="", reach=replace(change.reach, keys=()), earlier=earlier)
 
 
 def keyspace(ctx: context.RequestContext) -> transactions.Keyspace:
@@ -321,7 +324,7 @@ class HeldFolder:
     async def leave_rejected(self, cause: str, reason: str, notes: tuple[str, ...]) -> None:
         own = self.running.record.ended(
             self._ctx.clock.wall(), state=staged_changes.REJECTED, cause=cause, reason=reason, notes=notes,
-            has_problem=True,
+            has_problem=True, metrics=self.running.metrics,
         )  # fmt: skip
         await self._commit(own, (), self.content)
         self.events.append((own.change, f"was written, but has failed: {cause}"))
@@ -332,6 +335,7 @@ class HeldFolder:
         ended = own.ended(
             self._ctx.clock.wall(), state=ending.state, cause=ending.cause, reason=ending.reason,
             has_timed_out=ending.has_timed_out, has_problem=has_problem, notes=self._name_offline_servers(),
+            metrics=self.running.metrics,
         )  # fmt: skip
         if own.change.is_in_folder:
             ended = await self._write_inverse(ended, ending.account)

@@ -207,7 +207,7 @@ class _Submission:
                     old = steps.find_replaced(self._owned, base, new)
                     started = await own.build_record(change, new, old, outcome, options.requested)
                     await held.start(started, own.list_folder_records(folder))
-                    change = self._owned.staged[folder].change
+                    change = steps.describe(self._owned.staged[folder], own.access.rights)
             if is_late:
                 return await self.run()
         gone = (folder + name for name, value in new.values.items() if value is None and name in base.values)

@@ -9,7 +9,7 @@ from typing import Final
 
 import anyio
 
-from coordinator.keyspace.stages import record, watch
+from coordinator.keyspace.stages import progress, record, watch
 from coordinator.request import context
 from coordinator.settings.staged import steps, surveys
 from tiercast import errors
@@ -75,7 +75,7 @@ async def _follow_change(ctx: context.RequestContext, run: _Run) -> None:
         assert stored is not None
         run.woken = anyio.Event()
         try:
-            await _check(ctx, run, stored.record)
+            await _check(ctx, run, stored)
         except errors.TiercastError as error:
             _LOG.warning("cannot watch a change", folder=upward_keys.format_key(run.folder), reason=error.message)
         await anyio.sleep(SPACING_S)
@@ -85,13 +85,16 @@ async def _follow_change(ctx: context.RequestContext, run: _Run) -> None:
         del runs[run.folder]
 
 
-async def _check(ctx: context.RequestContext, run: _Run, own: record.Record) -> None:
+async def _check(ctx: context.RequestContext, run: _Run, stored: record.Stored) -> None:
+    own = stored.record
     noticed, verdict = set(itertools.islice(run.noticed, NOTICED_SITES)), None
     run.noticed -= noticed
     is_over = _is_over(ctx, own)
     if not is_over and (sites := noticed.union(run.watch.list_sites())):
         question = surveys.Question(own.change.prefix, own.change.revision, sites, 0.0, record.CLIENTS in sites)
-        verdict = run.watch.observe(await surveys.observe(ctx, question), ctx.clock.monotonic())
+        seen = await surveys.observe(ctx, question)
+        verdict = run.watch.observe(seen, ctx.clock.monotonic())
+        stored.metrics = progress.find_metrics(own.change, seen)
     if not (is_over or verdict or run.watch.retesting != own.retesting):
         return
     async with steps.hold(ctx, run.folder) as held:

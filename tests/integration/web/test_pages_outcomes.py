@@ -2,6 +2,7 @@
 
 import contextlib
 import functools
+import re
 import types
 
 import anyio
@@ -196,6 +197,19 @@ async def test_a_plan_names_the_release_that_it_replaces_and_gives_its_advice_in
     await expect(dialog).to_contain_text(replacement)
     await button(dialog, "Replace").click()
     await expect(page.get_by_role("heading", level=1)).to_have_text("Rollout")
+
+
+async def test_the_timeline_of_a_release_gives_the_time_that_its_stage_has_left(chain, person):
+    await stage_as_bob(chain)
+
+    def is_ready():
+        chain.world.clock.now += 0.1
+        chain.report()
+        return chain.mic.ctx.rollout_progress.waiting.code == "healthy_time"
+
+    await mic_world.until(is_ready)
+    await person.go("rollout")
+    await expect(person.page.locator("[aria-current=step]")).to_contain_text(re.compile(r"about \d+ min left"))
 
 
 async def test_the_history_keeps_the_author_of_a_release_that_an_urgent_change_has_passed(chain, person):

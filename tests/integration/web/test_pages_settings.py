@@ -232,7 +232,7 @@ async def test_an_abort_of_a_change_that_has_just_ended_says_so(keys):
     try:
         change |= {"state": "running", "waits_for": "till on b001-a"}
         await keys.person.go("keys?folder=shop/")
-        await keys.expect("The change by ci is in stage 1 of 2It waits for till on b001-a.")
+        await keys.expect("The change by ci is on trial in stage 1 of 2It waits for till on b001-a.")
         await keys.expect("Sites1 of 3 have the new values")
         await keys.click("Abort")
         async with keys.page.expect_request("**/kv/abort") as request:

@@ -1,5 +1,7 @@
 """What a folder's page says about writes, stages and rejections, in Chromium with a real coordinator."""
 
+import re
+
 import anyio
 import pytest
 from playwright.async_api import expect
@@ -47,6 +49,15 @@ class Folder(Keys):
         self.tills.pauses_at = lambda values: values.get(name) == text
         write = staged_changes.Write(key=self.tills.folder + name, value=text)
         assert (await self.call(base.Verb.KV_STAGE, staged_changes.NewChange(writes=(write,))))["outcome"] == "staged"
+
+    async def find_pilot(self, name, text):
+        seen = self.tills.seen
+        (pilot,) = await conditions.eventually(lambda: [one for one in BRANCHES if seen[one][-1][name] == text])
+        return pilot
+
+    def find_card(self, address):
+        title = f"Settings in {self.tills.folder}" if address == "rollout" else "Delivery"
+        return self.page.locator(".card", has=self.page.get_by_role("heading", name=title, exact=True))
 
     def resume(self):
         self.tills.pauses_at = lambda _values: False
@@ -105,7 +116,7 @@ async def test_a_deletion_goes_in_stages_and_its_revert_needs_none(folder):
     await folder.click(f"Delete /kv/{folder.tills.folder}copies")
     await folder.page.get_by_label("to confirm").fill(f"/kv/{folder.tills.folder}copies")
     await folder.click("Delete")
-    await expect(folder.outcome).to_contain_text('Your change of "copies" is in stage 1 of')
+    await expect(folder.outcome).to_contain_text('Your change of "copies" is on trial in stage 1 of')
     assert await folder.value("copies") == "1"
     folder.resume()
     await expect(folder.outcome).to_contain_text("has passed")
@@ -120,7 +131,7 @@ async def test_a_deletion_goes_in_stages_and_its_revert_needs_none(folder):
 async def test_an_edit_waits_for_another_users_change_which_the_page_shows_at_once(folder):
     await folder.open()
     await folder.start_change_by_bob("tax", "21")
-    await folder.expect_soon("The change by bob is in stage 1 of")
+    await folder.expect_soon("The change of tax by bob is on trial in stage 1 of")
     await expect(folder.row_by_site("Staged change")).to_contain_text("Pending: 21")
     await folder.page.get_by_role("switch", name="open").click()
     await folder.click("Change")
@@ -132,18 +143,88 @@ async def test_an_edit_waits_for_another_users_change_which_the_page_shows_at_on
     assert (await folder.value("tax"), await folder.value("open")) == ("21", "false")
 
 
+async def test_a_change_on_trial_shows_on_the_pages_of_its_folder_key_and_pilot_and_on_the_rollout_page(folder):
+    await folder.open()
+    with folder.tills.watching():
+        await folder.start_change_by_bob("tax", "21")
+    folder.resume()  # the stage time never passes, because the coordinator's clock stands still
+    pilot = await folder.find_pilot("tax", "21")
+    await folder.page.evaluate("now => { Date.now = () => now; }", 1000 * folder.chain.world.clock.wall())
+    for address in (f"keys?folder={folder.tills.folder}", "rollout"):
+        await folder.person.go(address)
+        steps = folder.find_card(address).get_by_role("list", name="Timeline").get_by_role("listitem")
+        await expect(steps).to_contain_text([f"on trial{pilot}Trying it: till", "Stage 2", "Watch"])
+        await expect(steps.first).to_contain_text("about 30 s left")
+    assert await folder.person.violations() == []
+    await folder.person.go(f"site/{pilot}")
+    await folder.expect(f"This site is a pilot: the change of {folder.tills.folder} by bob is on trial")
+    await folder.person.go(f"key/{folder.tills.folder}tax")
+    await folder.expect("The change of this key by bob is on trial")
+    await folder.person.go("rollout")
+    await folder.find_card("rollout").get_by_role("button", name="Abort").click()
+    await folder.page.get_by_role("dialog").get_by_role("button", name="Abort").click()
+    await expect(folder.find_card("rollout")).to_contain_text("was aborted in stage 1")
+
+
+async def test_a_chart_shows_why_a_change_went_back_and_recent_changes_lists_it(folder):
+    await folder.open()
+    folder.tills.is_worse_at = lambda values: values["tax"] == "21"
+    await folder.save("tax", "21")
+    await expect(folder.outcome.get_by_role("group", name="Failed requests")).to_contain_text("0.1%With the change28%")
+    await expect(folder.outcome.get_by_role("group", name="Mean duration")).to_contain_text("20 msWith the change35 ms")
+    assert await folder.person.violations() == []
+    await folder.page.get_by_role("textbox", name="Value").fill("22")
+    await folder.click("Save")
+    await expect(folder.outcome).to_contain_text("has passed")
+    await folder.person.go(f"keys?folder={folder.tills.folder}")
+    await folder.page.get_by_text("Recent changes").click()
+    rows = folder.page.get_by_role("table", name="Recent changes").get_by_role("row")
+    await expect(rows.filter(has_text="went back")).to_have_text(re.compile(r"/taxTried at b00\d, and went back.*ada"))
+
+
+async def test_a_change_that_its_watch_takes_back_no_longer_counts_as_passed_on_any_page(folder):
+    async def skip_stage_time(route):
+        await route.continue_(post_data=route.request.post_data_json | {"stage_s": 0})
+
+    await folder.open()
+    await folder.page.route("**/kv/staged", skip_stage_time, times=1)
+    with folder.tills.watching():
+        await folder.save("tax", "21")
+        await expect(folder.outcome.locator("[aria-current=step]")).to_contain_text("watching")
+    folder.tills.fail_late("tax", "21")
+    await expect(folder.outcome).to_contain_text("Your change went back during its watch")
+    await expect(folder.outcome.get_by_role("group", name="Failed requests")).to_contain_text("28%")
+    assert await folder.value("tax") == "19"
+    for address in (f"keys?folder={folder.tills.folder}", "rollout"):
+        await folder.person.go(address)
+        await expect(folder.find_card(address)).to_contain_text("The change of tax by ada went back during its watch")
+    await folder.person.go("overview")
+    await folder.expect(f"Change of the settings in {folder.tills.folder} by ada: went back during its watch")
+
+
+async def test_an_edit_whose_readers_are_all_offline_is_shown_as_untried_until_one_returns(folder):
+    await folder.open()
+    for site in BRANCHES:
+        folder.chain.disconnect(site)
+    await folder.save("tax", "21")
+    await expect(folder.outcome).to_contain_text("Your change is saved, but no program has tried it")
+    await expect(folder.page.get_by_role("textbox", name="Value")).to_have_count(0)
+    await folder.person.go("rollout")
+    await expect(folder.find_card("rollout").locator("[aria-current=step]")).to_contain_text("untried")
+    folder.tills.reconnect()
+    await expect(folder.find_card("rollout")).to_contain_text("has passed")
+
+
 async def test_an_abort_names_the_offline_pilot_also_after_a_reload(folder):
     await folder.open()
     await folder.start_change_by_bob("tax", "21")
     await folder.expect("1 of 4 have the new values")
-    (pilot,) = await conditions.eventually(
-        lambda: [one for one in BRANCHES if folder.tills.seen[one][-1]["tax"] == "21"]
-    )
+    pilot = await folder.find_pilot("tax", "21")
     await folder.click("Abort")
     folder.chain.disconnect(pilot)
     await folder.click("Abort")
     for _ in range(2):
-        banner = folder.page.locator(".banner").filter(has_text="The change by bob was aborted")
+        banner = folder.page.locator(".banner").filter(has_text="The change of tax by bob was aborted")
         await expect(banner).to_contain_text(f"until they reconnect: {pilot}-a")
         await folder.page.reload()
     assert await folder.value("tax") == "19"

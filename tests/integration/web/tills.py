@@ -5,12 +5,14 @@ import itertools
 import json
 
 import anyio
+import msgspec
 import pytest
 
 from coordinator.keys import delivery, guarded, publishing
+from coordinator.settings.staged import watching
 from tests.integration.web import key_pages
 from tests.support import conditions, simulated_chain
-from tiercast.api import base, kv, people, readers, site_values
+from tiercast.api import base, kv, people, readers, request_metrics, site_values
 from tiercast_core.propagation import operations
 from tiercast_core.propagation.keys import hash_tree, origin, reader_table
 
@@ -18,6 +20,13 @@ BRANCHES = ("b001", "b002", "b003")
 WRONG = "13"
 """The tills reject this value for any key."""
 REASON = f"13 is unlucky {key_pages.HOSTILE}"
+WORSE = request_metrics.Summary(
+    traffic=request_metrics.BUSY,
+    is_worse=True,
+    before=request_metrics.Figures(requests=1200, error_share=0.001, mean_s=0.02),
+    after=request_metrics.Figures(requests=61, error_share=0.28, mean_s=0.035),
+)
+WORSE_REASON = "28% of 61 requests failed, against 0.1% before"
 SCHEMA = {
     "properties": {"tax": {"type": "integer"}, "open": {"type": "boolean"}, "copies": {"type": "integer"}},
     "required": ["tax"],
@@ -32,17 +41,22 @@ class Tills:
         self.folder, self.token, self.queries = "", "", 0
         self.pauses_at = lambda _values: False
         """Whether a till has not answered yet."""
+        self.is_worse_at = lambda _values: False
+        """Whether a till rejects the values because of its metrics."""
         self.seen = {site: [] for site in BRANCHES}
         self._accepted, self._numbers = {}, itertools.count(1)
 
-    async def open_folder(self, sections=()):
-        """Reconnect all servers, and let the tills read a new folder."""
+    def reconnect(self):
         for server in self.chain.ids.values():
             if server not in self.chain.tree.links:
                 self.chain.tree.connect(server)
         self.chain.report()
-        self.folder, self.pauses_at = f"tills/{next(self._numbers)}/", lambda _values: False
-        self.seen = {site: [] for site in BRANCHES}
+
+    async def open_folder(self, sections=(), title=""):
+        """Reconnect all servers, and let the tills read a new folder."""
+        self.reconnect()
+        self.folder, self.pauses_at = f"tills/{title or next(self._numbers)}/", lambda _values: False
+        self.seen, self.is_worse_at = {site: [] for site in BRANCHES}, lambda _values: False
         values = {"tax": "19", "open": "true", "copies": "1"}
         own = tuple(site_values.NewSection(selector=f"site:{site}", values=one) for site, one in dict(sections).items())
         request = kv.Txn(
@@ -66,11 +80,13 @@ class Tills:
             if one.key.startswith(prefix.encode())
         }
         self.seen[site].append(values)
-        state = readers.REJECTED if WRONG in values.values() else readers.CURRENT
+        is_worse = self.is_worse_at(values)
+        state = readers.REJECTED if is_worse or WRONG in values.values() else readers.CURRENT
         state = readers.WAITING if self.pauses_at(values) else state
         if state == readers.CURRENT:
             self._accepted[site] = revision
         rejection = {"rejected": revision, "reason": REASON} if state == readers.REJECTED else {}
+        rejection |= {"reason": WORSE_REASON, "metrics": WORSE} if is_worse else {}
         return readers.Reader(
             prefix=prefix, host="", program="till", pid=1, state=state, revision=self._accepted.get(site, 0),
             running_s=1000.0, **rejection,
@@ -88,6 +104,19 @@ class Tills:
                 listed = (self._list(target.site),) if target.name == f"{target.site}-a" else ()
                 responses[server] = reader_table.ServerReaders(*stored, {one.state: 1 for one in listed}, listed)
         return responses
+
+    @contextlib.contextmanager
+    def watching(self):
+        """Give the changes that start in this block a watch, and the default stage time."""
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(self.ctx, "deps", msgspec.structs.replace(self.ctx.deps, is_quick=False))
+            yield
+
+    def fail_late(self, name, text):
+        """Let all tills reject a value that has passed."""
+        self.is_worse_at = lambda values: values[name] == text
+        for site in BRANCHES:
+            watching.notice_failure(self.ctx, site)
 
     def replace_servers(self, patch):
         ask = self.ctx.servers.call_each

@@ -399,6 +399,7 @@ def _publish_wait_reason(ctx: context.RequestContext, wait: decide.Wait) -> bool
     """Make the reason why the rollout is waiting visible in API responses, and return whether the reason has
     changed.
     """
+    ctx.rollout_progress.wait_ends_at = wait.ends_at
     waiting = rollout_progress.WaitReason(wait.code, wait.text, wait.hint, wait.gates)
     if waiting == ctx.rollout_progress.waiting:
         return False

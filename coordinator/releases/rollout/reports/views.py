@@ -152,7 +152,7 @@ def describe_rollout(
     state = _UNFINISHED.get(outcome, record.state)
     if not any_kind and record.activated and record.state is not State.ABORTED:
         state = State.DONE
-    progress = record.migration
+    progress, ends_at = record.migration, ctx.rollout_progress.wait_ends_at if waiting.code else None
     return stages.StagesView(
         version=record.version,
         digest=record.steps[0].digest if record.steps else ctx.state.content.digest,
@@ -170,6 +170,7 @@ def describe_rollout(
         rollout=record.rollout if record.activated else "",
         outcome=outcome,
         waiting_for=waiting.code,
+        stage_left_s=msgspec.UNSET if ends_at is None else max(0, round(ends_at - ctx.clock.monotonic())),
         hint=ACTIVATE if is_only_prepared(ctx, record) else guards.scope_hint_to_release(waiting.hint, record),
         by="site" if record.policy.by_site else "server",
         window="" if record.ignores_window else record.policy.window,

@@ -158,6 +158,8 @@ class Wait(msgspec.Struct, frozen=True):
     override: Release | Activate | Advance | Skip | None = None
     """The decision that replaces this wait if an operator runs `tiercast rollout skip`."""
     gates: tuple[kinds.Precondition, ...] = ()
+    ends_at: float | None = None
+    """When the wait ends if nothing else happens, if that is known."""
 
 
 Decision = (
@@ -460,9 +462,9 @@ def _decide_stage_exit(
     """
     tested = [(server, server.healthy_s) for server in stage if server.healthy_s is not None]
     unproven = [server for server, healthy_s in tested if healthy_s < step.healthy_s]
-    if any(server.health is Health.HEALTHY for server in unproven):
+    if left_s := [step.healthy_s - (one.healthy_s or 0.0) for one in unproven if one.health is Health.HEALTHY]:
         text = f"stage {step.stage} is ready and must stay healthy for {durations.format_duration(step.healthy_s)}"
-        return Wait("healthy_time", text, SKIP, Advance())
+        return Wait("healthy_time", text, SKIP, Advance(), ends_at=now + max(left_s))
     if needs_proof and stage and len(unproven) == len(tested):
         waiting = _wait_for(
             "pilot",

@@ -283,6 +283,7 @@ async def test_a_token_for_one_key_stages_it_and_learns_no_reason(world):
     await submit(world, {"till/banner": WRONG}, token=token)
     await finish(world)
     assert [(await read(world, token=one)).change.reason for one in (token, None)] == ["", staged_world.REASON]
+    assert [(await read(world, token=one)).change.reach.keys for one in (token, None)] == [(), ("banner",)]
 
 
 async def test_an_apply_gives_any_folder_a_history(world, monkeypatch):

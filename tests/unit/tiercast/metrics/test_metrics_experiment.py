@@ -40,7 +40,8 @@ class Program:
 
 def test_a_good_change_needs_no_further_restart():
     program = Program(lambda *_: {"failing": 0.01})
-    assert program.advance(70).summarize() == request_metrics.Summary(traffic=request_metrics.BUSY)
+    summary = program.advance(70).summarize()
+    assert summary == request_metrics.Summary(traffic=request_metrics.BUSY, before=summary.before, after=summary.after)
     assert (program.runs, program.experiment.phase) == (["new"], Phase.STEADY)
 
 
@@ -50,6 +51,16 @@ def test_errors_reject_the_values_after_new_old_new_with_the_figures():
     assert program.advance(60).summarize().is_worse
     assert program.runs == ["new", "old", "new", "old"]
     assert program.experiment.figures == "28% of 40 requests failed, against 0.1% before"
+
+
+def test_the_summary_has_the_figures_of_the_last_finished_run_until_the_next_change():
+    program = Program(lambda is_new, _: {"failing": 0.28 if is_new else 0.0, "mean_s": 0.02})
+    assert program.advance(1).summarize().after is None
+    summary = program.advance(70).summarize()
+    assert (summary.before.error_share, summary.before.mean_s) == (0.0, pytest.approx(0.02))
+    assert (summary.after.requests, summary.after.error_share) == (40, pytest.approx(0.28, abs=0.01))
+    program.experiment.on_change()
+    assert program.experiment.summarize().after is None
 
 
 def test_slow_answers_reject_the_values():
