@@ -429,7 +429,6 @@ _RESPONSES: dict[str, Any] = {
 PARTIAL_READERS: dict[str, tuple[Any, ...]] = {
     "entry in a key's history": (key_history.Stamp,),
     "store socket answer": (role_metrics._Response,),
-    "answer kv.get": (binary_items._Ranged,),
     "answer cfg.upload": (headers._WithDraft,),
     "answer cfg.apply": (headers._Versioned,),
     "answer cfg.status": (answer_cache._Versioned, forwarding._Indexed),
@@ -488,6 +487,7 @@ NOT_STORED = {
     "exports of etcd and Consul": (kv_dumps._EtcdResponse, kv_dumps._StoreGuard, kv_dumps._ConsulKey),
     "API of etcd": (etcd_messages.ErrorResponse, etcd_messages.WatchLine, etcd_messages.Txn),
     "compiled before it is stored or sent; only its text is kept": (source.SourceDocument,),
+    "MessagePack form of a registered response, which never reads its JSON": (binary_items._Ranged,),
     "part of a plan": (review._PlanRemovals, removal_guard.Removals),
     "second decoder of the configuration document": (model._Outline,),
     "encoder of the registered line of exported keys": (key_lines._Line,),
