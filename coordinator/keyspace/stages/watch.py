@@ -45,6 +45,7 @@ class _Step(enum.Enum):
 @dataclasses.dataclass
 class _Retest:
     accused: readers.Reader
+    failed_at: Sequence[float]
     is_slow: bool
     """Whether the failures were too far apart for a single mishap."""
     since: float
@@ -118,6 +119,8 @@ class Watch:
             processes = {one: failures[one] for one in by_site[site] if seen.identify_program(one) == program}
             is_undone = seen.rescued.get(retest.accused.server) == trials.RETEST
             if retest.step is _Step.EARLIER:
+                # A common cause can strike this site first, so the other sites may share a failure only by now.
+                retest.is_slow &= sum(not _is_shared(at, elsewhere) for at in retest.failed_at) >= 2
                 self._await_proof(retest, processes, now, is_undone=is_undone)
             elif is_undone:
                 retest.since = now
@@ -145,7 +148,7 @@ class Watch:
                 self._failing.add(site)
             else:
                 pauses_s = (later - earlier for earlier, later in itertools.pairwise(failures))
-                self._retests[site] = _Retest(one, min(pauses_s, default=0.0) > limits.PROBATION_S, now)
+                self._retests[site] = _Retest(one, failures, min(pauses_s, default=0.0) > limits.PROBATION_S, now)
             return
 
     def _await_proof(self, retest: _Retest, processes: _Failures, now: float, *, is_undone: bool) -> None:

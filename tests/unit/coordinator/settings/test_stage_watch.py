@@ -54,6 +54,16 @@ def test_the_outage_of_a_database_at_some_sites_takes_nothing_back(sites, affect
     assert (fleet.run(), fleet.retested, fleet.undone) == (None, affected, set())
 
 
+@pytest.mark.parametrize("outage_s", [4, 27, 61])
+@pytest.mark.parametrize("delay_s", [3, 10])
+def test_a_shared_database_that_strikes_the_pilot_first_does_not_add_to_an_unrelated_crash(delay_s, outage_s):
+    def fails(site, now, run_s, _has_change):
+        start = 300 if site == "b1" else 300 + delay_s
+        return (site, now) == ("b1", 150) or (start <= now < start + outage_s and run_s >= 2)
+
+    assert Fleet(fails).run() is None
+
+
 def test_one_crash_of_each_program_is_no_reason_for_a_retest():
     fleet = Fleet(lambda site, now, *_: now == 100 * int(site[1]))
     assert (fleet.run(), fleet.retested) == (None, set())
