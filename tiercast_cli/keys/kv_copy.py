@@ -413,11 +413,13 @@ def _write_all(
             for batch in kv_requests.batches(values, values, at_once):
                 console.transient(f"{written:,} of {wording.count(total, 'key')} written")
                 if (result := _write([part[key] for key in batch], left, writer)).code:
+                    written += len(batch) * result.has_stayed
                     return followed, result
                 followed += batch * (result.fields.get("is_followed") is not False)
                 written, left = written + len(batch), []
         for folder, keys in folders:
             if (result := kv_folder_copy.write(console, folder, keys, writer)).code:
+                written += len(keys) * result.has_stayed
                 return followed, result
             written += len(keys)
     finally:

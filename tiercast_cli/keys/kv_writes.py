@@ -57,6 +57,11 @@ class Result(NamedTuple):
     code: int = exits.Exit.OK
     is_running: bool = False
 
+    @property
+    def has_stayed(self) -> bool:
+        """Whether the change has failed in its stages, and is in the folder nevertheless."""
+        return (change := self.fields.get("staged")) is not None and change.state == staged_changes.REJECTED
+
 
 class Writer(msgspec.Struct):
     """Writes as the options of one command ask. None stands for an option that was not given."""

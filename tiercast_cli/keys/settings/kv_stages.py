@@ -27,11 +27,6 @@ _UNCONFIRMED: Final = {
     readers.INVALID_SITE: "the site has no valid earlier values",
     readers.SILENT: "no recent report",
 }
-_ADVICE: Final = {
-    staged_changes.REJECTED: "correct the settings, and run the command again",
-    staged_changes.WENT_BACK: "correct the settings, and run the command again; if the values are right and the "
-    "program is at fault, --urgent writes them at once",
-}
 _EXITS: Final = {
     staged_changes.PASSED: exits.Exit.OK,
     staged_changes.UNTRIED: exits.Exit.OK,
@@ -237,8 +232,14 @@ def _print_end(console: session.Session, change: staged_changes.Change, say: Cal
         console.message(f"hint: `tiercast kv readers {_name(change.prefix)}` shows the state of the programs")
     elif change.state == staged_changes.WENT_BACK and not change.reason:  # no program has complained
         console.message("hint: find out whether the change has caused this, and then run the command again")
-    elif change.state in _ADVICE:
-        console.message(f"hint: {_ADVICE[change.state]}")
+    elif change.state == staged_changes.WENT_BACK:
+        console.message(
+            "hint: correct the settings, and run the command again; if the values are right and the program is at "
+            "fault, --urgent writes them at once"
+        )
+    elif change.state == staged_changes.REJECTED:
+        history = f"tiercast kv history {_name(change.prefix)} --prefix"
+        console.message(f"hint: correct the settings, or find earlier ones with `{history}`")
 
 
 def _describe_end(change: staged_changes.Change) -> Iterator[str]:

@@ -8,7 +8,7 @@ import re
 import msgspec
 import pytest
 
-from tests.support import fake_mic, fake_mic_kv, history_world, simulated_chain, terminal
+from tests.support import conditions, fake_mic, fake_mic_kv, history_world, simulated_chain, terminal
 from tiercast.api import base, kv, readers
 from tiercast_core.document import model
 
@@ -235,6 +235,8 @@ async def test_a_rejection_fails_every_wait_until_the_folder_is_reverted(world):
     assert re.findall("`tiercast (.*)`", done.stderr) == ["kv history shop/ --prefix"]
     rewind = ("kv", "revert", "shop/", "--prefix", "--to", str(good))
     assert (await world.tiercast(*rewind, "--yes", "--wait", "--timeout", "0s")).exit == 6
+    staged = world.served.ctx.kv.owned.staged
+    await conditions.eventually(lambda: staged[b"/kv/shop/"].change.is_written)
     assert await world.values("shop/") == {"port": "1"}
 
 
@@ -260,8 +262,9 @@ async def test_every_write_reports_a_rejection_without_a_schema_or_an_option(wor
     good = await world.write("port: 1")
     await world.ack(1, revision=good, rejected=good + 1000, keys=1, reason="too high")
     done = await world.tiercast("kv", *line.split(), *words, stdin=text.encode())
-    assert (done.exit, "rejected by shop on w" in done.stderr) == (code, bool(code))
+    assert (done.exit, "rejected by shop on w" in done.out + done.stderr) == (code, bool(code))
     assert ("tiercast kv history" in done.stderr) == bool(code)
+    assert "after writing 0" not in done.stderr
 
 
 async def test_a_token_for_one_key_learns_of_a_rejection_and_other_folders_do_not(world):
