@@ -14,8 +14,8 @@ class Obstacle(msgspec.Struct, frozen=True):
     """Something that must be resolved before a downgrade."""
 
     code: str
-    """The kind of obstacle: `rollout`, `prepared`, `window`, `document`, `behind` or `store_level`. Later
-    versions may add values.
+    """The kind of obstacle: `rollout`, `prepared`, `window`, `document`, `behind`, `secrets` or
+    `store_level`. Later versions may add values.
     """
     message: str
     hint: str

@@ -1,20 +1,24 @@
 """Lists what stands in the way of a downgrade to the previous release. The check changes nothing."""
 
-from collections.abc import AsyncIterator, Iterator
+import re
+from collections.abc import AsyncIterator, Iterator, Sequence
 
 import anyio.to_thread
+import msgspec
 
 from coordinator.releases.revisions import kept_source, known_versions
 from coordinator.releases.rollout.planning import guards
 from coordinator.request import context, oldest_revisions
 from coordinator.restarts import restart_status
+from coordinator.secrets import records
+from coordinator.settings import secret_readers
 from coordinator.state import membership
 from coordinator.store import commands
 from tiercast import errors
 from tiercast.api import compatibility
-from tiercast.common import wording
+from tiercast.common import key_names, key_secrets, wording
 from tiercast_core import features, names
-from tiercast_core.document import expansion, release_labels
+from tiercast_core.document import expansion, release_labels, secret_references
 from tiercast_core.document.rules import versions
 from tiercast_core.propagation import convergence
 
@@ -35,6 +39,13 @@ async def find_obstacles(
         *[one async for one in unreadable_data(ctx, protocol, commands.RELEASED)],
     ]
     warnings = []
+    if secrets := await _list_folders_secrets(ctx):
+        obstacles += await _secret_obstacles(ctx, secrets)
+        warnings.append(
+            f"{request.release} ignores these secrets of folders: "
+            f"{wording.listing([key_secrets.to_secret_name(one) for one in secrets])}; give their readers `--secrets` "
+            "or `secrets=`, and remove the passwords from the files, or `kv apply` will store them as plain keys"
+        )
     if revision := await _newest_uncompilable_revision(ctx, protocol):
         warnings.append(
             f"the release cannot compile the source of revision {revision}, and possibly of earlier ones; "
@@ -63,6 +74,28 @@ async def unreadable_data(ctx: context.RequestContext, protocol: int, store_leve
     if ctx.store.level > store_level:
         message = f"the store has feature level {ctx.store.level}, which the release cannot open"
         yield Obstacle("store_level", message, "restore a backup from before the upgrade")
+
+
+async def _list_folders_secrets(ctx: context.RequestContext) -> list[str]:
+    """Return the entries that `kv apply` has stored as secrets."""
+    if ctx.kv is None or not await records.load(ctx):
+        return []
+    await ctx.kv.load_schemas()
+    return sorted(entry for folder in ctx.kv.usage.markers.folders.values() for entry in folder.secrets)
+
+
+async def _secret_obstacles(ctx: context.RequestContext, entries: Sequence[str]) -> list[Obstacle]:
+    """Find the roles that get a secret only as one of their settings. They would start without that secret."""
+    lacking = set()
+    for placed, own in await secret_readers.find_roles(ctx, key_names.ROOT, entries):
+        params, wanted = msgspec.json.encode(placed.params).decode(), set(map(key_secrets.to_secret_name, own))
+        for key, name, _ in secret_references.entries(placed.params):
+            has_variable = placed.params[secret_references.PARAMETER][key].get("environment")
+            if name in wanted and not (has_variable or re.search(rf"\{{secret\w*:{re.escape(key)}\}}", params)):
+                lacking.add(placed.name)
+    message = f"these roles would start without the secrets of their settings: {wording.listing(sorted(lacking))}"
+    hint = "add `environment: NAME` to each entry of their parameter `secrets`, and apply the document"
+    return [Obstacle("secrets", message, hint)] if lacking else []
 
 
 def _selected_release_warning(ctx: context.RequestContext, version: str) -> tuple[str, str]:

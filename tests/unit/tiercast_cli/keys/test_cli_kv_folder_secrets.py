@@ -1,11 +1,13 @@
 """`kv apply` with files that have passwords, against a coordinator in the test's process."""
 
 import json
+import types
 
 import msgspec
 import pytest
 
 from coordinator.secrets import records
+from coordinator.settings import role_checks
 from tests.support import owned_world
 from tiercast.api import base, kv, secrets
 from tiercast_cli.console import exits
@@ -252,3 +254,22 @@ async def test_a_field_that_is_write_only_becomes_a_secret_whatever_its_name(sho
     await shop.apply(text, "--schema", str(schema), "--secrets", name="a.yaml")
     assert "no changes" in await shop.apply(text, name="a.yaml")
     assert (await shop.keys(), await shop.secrets()) == ({"port": "80"}, {"shop/pin": (WORD, 1)})
+
+
+@pytest.mark.parametrize(
+    ("entry", "command", "is_obstacle"),
+    [({}, "shop", True), ({"environment": "DB_PASSWORD"}, "shop", False), ({}, "{secret:db}", False)],
+)
+async def test_a_role_that_would_lose_its_password_is_an_obstacle_to_a_downgrade(
+    shop, monkeypatch, entry, command, is_obstacle
+):
+    assert "secrets" not in (before := await shop.world.tiercast("check-downgrade")).out + before.stderr
+    await shop.apply(f"DB_HOST=db\nDB_PASSWORD={WORD}\n", "--secrets")
+    params = {"command": [command], "secrets": {"db": {"from": "shop/DB_PASSWORD", **entry}}}
+    use, role = role_checks._Use(b"/kv/shop/", None, True), types.SimpleNamespace(name="till", params=params)
+    monkeypatch.setattr(role_checks, "find_roles", lambda _ctx, _prefix: {use: [role]})
+    done = await shop.world.tiercast("check-downgrade")
+    assert "ignores these secrets of folders: shop/DB_PASSWORD" in done.out + done.stderr
+    assert (bool(done.exit), "without the secrets of their settings: till" in done.out + done.stderr) == (
+        is_obstacle,
+    ) * 2
