@@ -17,15 +17,15 @@ export function removed({ sites, servers, roles }) {
 export const replacement = (replaces) => (replaces.length ? `This change replaces ${replaces.join(", and ")}.` : "");
 
 // Asks the user to confirm a plan by typing its number of removals, which then becomes the limit. A plan without
-// removals is confirmed by `revision`, if one is given. Resolves to additional request fields, or to null if the user cancels.
-export async function agreed(planned, { button = "Apply", what = "", revision = 0 } = {}) {
+// removals is confirmed by `revision` or `word`, if one is given. Resolves to additional request fields, or to null if the user cancels.
+export async function agreed(planned, { button = "Apply", what = "", revision = 0, word = "" } = {}) {
   const { verdict, steps = [], plan, base, forecast, replaces = [] } = planned;
   const fields = { if_revision: base[1], ...(steps.length ? { steps: -1 } : {}) };
   if (verdict === "refused" && !steps.length) return fields; // the response will give the reason
   const gone = plan?.removals;
   const number = gone?.count;
   const loss = number && `This removes ${removed(gone)}.`;
-  const typed = number ? [String(number), "the number of removals"] : revision && [String(revision), "the revision to restore"];
+  const typed = number ? [String(number), "the number of removals"] : revision ? [String(revision), "the revision to restore"] : word && [word];
   const others = forecast?.early && `This also starts ${early(forecast)} now, ahead of their maintenance window.`;
   // A rollback needs no `overwrite`, so only its own question can say that it replaces a prepared revision.
   const replaced = what ? (plan?.warnings ?? []).filter(({ rule }) => rule === "replace").map(({ message }) => `Note that ${message}.`) : [];
