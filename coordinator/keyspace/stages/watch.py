@@ -168,12 +168,15 @@ class Watch:
 
 
 def _has_failed_again(retest: _Retest, processes: _Failures, elsewhere: Sequence[Sequence[float]], now: float) -> bool:
-    """A failure just after the return to the change needs no wait for a common cause to spread."""
+    """A failure just after the return to the change needs no wait for a common cause to spread. If the first failures
+    came in quick succession, a single crash minutes later does not repeat them.
+    """
     later = [at for own in processes.values() for at in own if at > retest.since]
     if not later:
         return any(map(_has_rejected, processes))
-    own = (at for at in later if not _is_shared(at, elsewhere))
-    return any(at - retest.since <= SPREAD_S or now - at >= SPREAD_S for at in own)
+    own = [at for at in later if not _is_shared(at, elsewhere)]
+    is_repeated = retest.is_slow or len(own) >= 2 or any(map(_has_rejected, processes))
+    return any(at - retest.since <= SPREAD_S or (is_repeated and now - at >= SPREAD_S) for at in own)
 
 
 def _is_shared(at: float, elsewhere: Sequence[Sequence[float]]) -> bool:

@@ -64,6 +64,11 @@ def test_a_shared_database_that_strikes_the_pilot_first_does_not_add_to_an_unrel
     assert Fleet(fails).run() is None
 
 
+def test_an_unrelated_crash_minutes_after_a_retest_confirms_nothing():
+    fleet = Fleet(lambda site, now, *_: site == "b1" and now in {100, 102, 400})
+    assert (fleet.run(), fleet.retested) == (None, {"b1"})
+
+
 def test_one_crash_of_each_program_is_no_reason_for_a_retest():
     fleet = Fleet(lambda site, now, *_: now == 100 * int(site[1]))
     assert (fleet.run(), fleet.retested) == (None, set())
