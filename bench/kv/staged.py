@@ -21,13 +21,17 @@ from bench.propagation import lean_agents
 from bench.store import etcd
 from bench.store.ours import HOST
 from tiercast import errors, transactions
-from tiercast.api import readers
+from tiercast.api import readers, staged_changes
 from tiercast.common import settings as process_settings
+from tiercast.connection import key_requests
+from tiercast.connection.portable import runtimes
 from tiercast_core.propagation.keys import reader_table, turn_grants
 from tiercast_core.settings import settings_fallback
 
 PAUSE_S: Final = 0.25  # before each sample, so that no rate limit and no earlier work delays it
 CALM_S = settings_fallback.LONGEST_SETTLE_S  # `kv exec` holds back a change that follows another one sooner
+SITES_PER_WATCH: Final = 20  # so that 1,000 sites come with 50 watched changes
+WATCH_ROUND_S: Final = 5.0  # a watch asks its pilots about once in this time
 _REJECTED_CODE: Final = 5
 _PROGRAM: Final = "trap 'echo stopped; kill $!; exit' TERM; sleep 3600 & echo started; wait"
 _NUMBERS: Final = itertools.count(1)
@@ -58,10 +62,10 @@ async def compare(
     ]
 
 
-async def _apply(world: cluster.World, *options: str, code: int = 0) -> float:
+async def _apply(world: cluster.World, *options: str, code: int = 0, folder: str = site_values.FOLDER) -> float:
     """Apply a new value, and return how long the command has taken."""
     (world.root / "till.json").write_bytes(msgspec.json.encode({"price": next(_NUMBERS)}))
-    words = ("kv", "apply", "till.json", site_values.FOLDER, "--yes", *options)
+    words = ("kv", "apply", "till.json", folder, "--yes", *options)
     ran = await asyncio.to_thread(world.run, *words, is_timed=True)
     if ran.code != code:
         raise observe.UnseenError(f"`tiercast {' '.join(words)}` exited with {ran.code}: {ran.out[-300:]}{ran.stderr}")
@@ -81,6 +85,11 @@ class _Chain:
     def _follow(self, on_value: Callable[[staged_servers.Server], None]) -> None:
         for server in self.servers:
             server.on_value = on_value
+
+    def is_watched(self, folder: str) -> bool:
+        ask = key_requests.get("staged", {"prefix": folder})
+        change = runtimes.run(self._client._api.send(ask)).as_(staged_changes.Found).change  # noqa: SLF001 as a command does
+        return change is not None and change.watched_until > time.time()
 
     async def time_put(self) -> float:
         """Return the time from the start of a put until the last server has the value."""
@@ -125,6 +134,29 @@ async def _measure_chain(world: cluster.World, sites: int, rounds: int) -> list[
                 *await compare("Going back at the pilot; A put", pilot, chain.time_put, pids, rounds),
                 *await compare("Going back in the last stage; A put", last, chain.time_put, pids, rounds),
             ]
+
+
+async def _measure_share(pids: Sequence[int], case: str, seconds: float) -> list[measures.Measure]:
+    used, before_s, began = load.Used(pids), fan_out.cpu_s(pids), time.monotonic()
+    await asyncio.sleep(seconds)
+    percent = 100 * (fan_out.cpu_s(pids) - before_s) / (time.monotonic() - began)
+    return fan_out.figures(case, {"core_percent": percent}, used)
+
+
+async def _measure_watches(world: cluster.World, sites: int, rounds: int) -> list[measures.Measure]:
+    """Return the share of a core that the coordinator's server uses before some changes, and while it watches them."""
+    folders = [f"{site_values.FOLDER}part{number}/" for number in range(max(1, sites // SITES_PER_WATCH))]
+    with contextlib.ExitStack() as stack:
+        chain = await asyncio.to_thread(_Chain, world, stack, sites)
+        async with published.watching([server.run for server in chain.servers]):
+            pids, seconds = cleanup.lasting_pids(world.directory("c1")), rounds * WATCH_ROUND_S
+            found = await _measure_share(pids, f"No watched change at {sites:,} sites", seconds)
+            for folder in folders:
+                await _apply(world, "--stage-time=0s", folder=folder)
+            found += await _measure_share(pids, f"Watched changes at {sites:,} sites: {len(folders)}", seconds)
+            if not await asyncio.to_thread(all, map(chain.is_watched, folders)):
+                raise observe.UnseenError("a change was not watched until the end of the measurement")
+            return found
 
 
 async def _wait_for_line(process: asyncio.subprocess.Process, line: bytes) -> float:
@@ -188,6 +220,8 @@ async def measure(sites: int, rounds: int) -> list[measures.Measure]:
         restart = await _measure_restart(world, rounds)
     async with systems.ours() as world:
         chain = await _measure_chain(world, sites, rounds)
+    async with systems.ours(has_short_times=False) as world:
+        watches = await _measure_watches(world, sites, rounds)
     many, few = (functools.partial(_time_turns, count) for count in (sites, sites // 10))
     turns = await compare(f"CPU time of {sites:,} requests for turns; {sites // 10} requests", many, few, (), rounds)
-    return [*chain, *restart, *turns]
+    return [*chain, *watches, *restart, *turns]

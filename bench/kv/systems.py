@@ -80,9 +80,12 @@ def _pids(running: cluster.World) -> list[int]:
 
 
 @contextlib.asynccontextmanager
-async def ours(*init_options: str, address: str = C1.address, program: str = "") -> AsyncIterator[cluster.World]:
+async def ours(
+    *init_options: str, address: str = C1.address, program: str = "", has_short_times: bool = True
+) -> AsyncIterator[cluster.World]:
     """Run one Tiercast server with an active document."""
-    with cluster.World({"c1": addresses.ServerAddress("c1", "central", address)}, program=program) as running:
+    places = {"c1": addresses.ServerAddress("c1", "central", address)}
+    with cluster.World(places, program=program, has_short_times=has_short_times) as running:
         await asyncio.to_thread(begin, running, *init_options, address=address)
         yield running
 

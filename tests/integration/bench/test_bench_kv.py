@@ -164,6 +164,7 @@ def test_good_and_rejected_changes_reach_the_simulated_servers_and_each_has_a_ba
     works = [work for work, figure in found if figure == "work_ms"]
     assert works[:3] == ["A good change to 10 sites", "Going back at the pilot", "Going back in the last stage"]
     assert [found[work, "baseline_ms"] > 0 < found[work, "work_ms"] for work in works] == [True] * 5
+    assert found["Watched changes at 10 sites: 1", "core_percent"] > 0
 
 
 @pytest.mark.system
