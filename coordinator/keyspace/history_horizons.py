@@ -35,10 +35,12 @@ class Horizons:
     def __init__(self, index: history_index.Index) -> None:
         self._index = index
         self._known: dict[bytes, key_history.Horizon] = {}
+        self._listings: dict[bytes, key_history.Horizon] = {}
+        """The known horizons of the cause `LISTED`, by their prefix."""
 
     def load(self, stored: Iterable[port.KeyValue]) -> None:
         for item in stored:
-            self._known[item.key] = key_history.HORIZON.decode(item.value)
+            self._remember(item.key, key_history.HORIZON.decode(item.value))
 
     def overlapping(self, start: bytes, end: bytes, cause: key_history.Cause) -> list[key_history.Horizon]:
         return [one for one in self._of(cause) if one.start < end and start < one.end]
@@ -52,8 +54,8 @@ class Horizons:
 
     def listing(self, start: bytes, end: bytes) -> key_history.Horizon | None:
         """Return since when all keys of a range have been recorded, or None if they are not."""
-        covering = (one for one in self._of(_Cause.LISTED) if one.start <= start and end <= one.end)
-        return min(covering, key=lambda one: one.seen, default=None)
+        above = filter(None, (self._listings.get(start[:length]) for length in range(len(start) + 1)))
+        return min((one for one in above if end <= one.end), key=lambda one: one.seen, default=None)
 
     def follow_prefixes(
         self, prefixes: tuple[bytes, ...], quiet_since: int, revision: int, wall: float, known: Collection[bytes] = ()
@@ -66,12 +68,12 @@ class Horizons:
             earlier = self.listing(start, end) or self._infer_listing(new)
             self._store(msgspec.structs.replace(earlier, start=start, end=end))
         if ended := tuple(set(known).difference(prefixes)) if known else (b"",):
-            candidates = (one for one in self._of(_Cause.LISTED) if one.start.startswith(ended))
+            candidates = (one for one in self._listings.values() if one.start.startswith(ended))
             self._remove([one for one in candidates if not one.start.startswith(prefixes)])
 
     def _infer_listing(self, new: key_history.Horizon) -> key_history.Horizon:
         """Version 0.8.0 stored no horizons. Its histories are complete since their first entry after the last gap."""
-        slots = [slot for key, own in self._index.slots.items() if key.startswith(new.start) for slot in own]
+        slots = [slot for key in self._index.keys_under([new.start]) for slot in self._index.slots[key]]
         gaps = (slot.time for slot in slots if slot.type is key_history.Type.GAP)
         since = max((new.time - limits.KV_HISTORY_DELETED_S, *gaps))
         first = next((slot for slot in sorted(slots) if slot.time > since and not slot.entry.is_late), None)
@@ -102,14 +104,20 @@ class Horizons:
     def _of(self, cause: key_history.Cause) -> list[key_history.Horizon]:
         return [one for one in self._known.values() if one.cause is cause]
 
+    def _remember(self, key: bytes, horizon: key_history.Horizon) -> None:
+        self._known[key] = horizon
+        if horizon.cause is _Cause.LISTED:
+            self._listings[horizon.start] = horizon
+
     def _store(self, horizon: key_history.Horizon) -> None:
         if self._known.get(key := _store_key(horizon)) != horizon:
-            self._known[key] = horizon
+            self._remember(key, horizon)
             self._index.write(commands.Put(key, key_history.encode(horizon)), keeps_place=True)
 
     def _remove(self, horizons: Iterable[key_history.Horizon]) -> None:
         for key in map(_store_key, horizons):
-            del self._known[key]
+            if (horizon := self._known.pop(key)).cause is _Cause.LISTED:
+                del self._listings[horizon.start]
             self._index.write(commands.Delete(key))
 
 

@@ -56,6 +56,8 @@ class Index:
     def __init__(self, term: int) -> None:
         self.slots: dict[bytes, list[Slot]] = {}
         """The history of each key, oldest first. No list is empty."""
+        self._folders: dict[bytes, int] = {}
+        """How many of those keys lie in each folder, at any depth."""
         self.entries = 0
         self.size_bytes = 0
         self.on_work: Callable[[], None] = lambda: None
@@ -73,6 +75,8 @@ class Index:
         revision = entry.revision or item.mod_revision
         slot = Slot(revision, entry.step, entry.key, item.key, entry.type, entry.lease, item.value, large_value)
         slots = self.slots.setdefault(slot.key, [])
+        if not slots:
+            self._count(slot.key, 1)
         if slots and slot.revision <= slots[-1].revision:
             bisect.insort(slots, slot)
         else:
@@ -103,7 +107,16 @@ class Index:
             self.slots[slot.key].remove(slot)
             if not self.slots[slot.key]:
                 del self.slots[slot.key]
+                self._count(slot.key, -1)
             self._discard(slot)
+
+    def _count(self, key: bytes, change: int) -> None:
+        end = 0
+        while end := key.find(b"/", end) + 1:
+            if count := self._folders.get(folder := key[:end], 0) + change:
+                self._folders[folder] = count
+            else:
+                del self._folders[folder]
 
     def _discard(self, slot: Slot) -> None:
         self.entries -= 1
@@ -111,6 +124,11 @@ class Index:
         self.write(commands.Delete(slot.store_key))
         if slot.large_value:
             self.write(commands.Delete(key_history.value_key(slot.store_key)))
+
+    def keys_under(self, prefixes: Iterable[bytes]) -> list[bytes]:
+        """Return the keys with a history that have one of these prefixes. A new folder needs no search."""
+        possible = tuple(one for one in prefixes if one in self._folders or not one.endswith(b"/"))
+        return [key for key in self.slots if key.startswith(possible)] if possible else []
 
     def keys_in(self, ranges: Iterable[tuple[bytes, bytes]]) -> set[bytes]:
         """Return the keys with a history in the ranges of a deletion."""

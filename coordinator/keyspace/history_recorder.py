@@ -324,8 +324,7 @@ class Recorder:
             ended = [key for key in self.unrecorded if key.startswith(changed) and not key.startswith(prefixes)]
             for key in ended:
                 del self.unrecorded[key]
-        histories = (key for key in self.index.slots if key.startswith(changed))
-        affected = [key for key in histories if key.startswith(prefixes) != key.startswith(known)]
+        affected = [key for key in self.index.keys_under(changed) if key.startswith(prefixes) != key.startswith(known)]
         new = (item for item in added.items if not item.key.startswith(known))
         self.unrecorded |= self._reconcile(affected, new, key_leases, wall)
 

@@ -4,6 +4,7 @@ their sections. Any folder can also have a history of its own, saved stages, a s
 Invariant: owned folders overlap neither each other nor the prefixes of the servers' keys.
 """
 
+import bisect
 import functools
 from collections.abc import Iterable, Sequence
 
@@ -143,8 +144,8 @@ class OwnedFolders:
 
     def saved_stages(self, key: bytes) -> staged_changes.SavedStages | None:
         """Return those of the innermost folder that has any, and in which a key or a prefix lies."""
-        found = (folder for folder, one in self.applied.items() if key.startswith(folder) and one != Defaults())
-        if (folder := max(found, default=None)) is None:
+        above = filter(self.applied.__contains__, (key[:length] for length in range(len(key), 0, -1)))
+        if (folder := next((one for one in above if self.applied[one] != Defaults()), None)) is None:
             return None
         return staged_changes.SavedStages(prefix=folder.decode(), **msgspec.structs.asdict(self.applied[folder]))
 
@@ -184,7 +185,17 @@ class OwnedFolders:
         else:
             (self.schemas if key.startswith(keys.KV_SCHEMAS) else self.sections).pop(keys.folder_of_record(key), None)
             self.last_removal = event.item.mod_revision
+        self._update_recorded(keys.folder_of_record(event.item.key))
         self._summarise()
+
+    def _update_recorded(self, folder: bytes) -> None:
+        """Keep the same tuple unless the folder joins or leaves it, because a new one makes the histories compare all
+        their prefixes.
+        """
+        start, end = bisect.bisect_left(self.recorded, folder), bisect.bisect_right(self.recorded, folder)
+        own = (folder,) if folder in self.schemas or folder in self.applied else ()
+        if self.recorded[start:end] != own:
+            self.recorded = self.recorded[:start] + own + self.recorded[end:]
 
     def reset(self, items: Iterable[port.KeyValue], revision: int) -> None:
         """Start again with all `RECORDS`."""
@@ -194,6 +205,7 @@ class OwnedFolders:
             self._add(item)
         if schemas.keys() - self.schemas.keys() or own.keys() - self.sections.keys():
             self.last_removal = revision
+        self.recorded = tuple(sorted({*self.schemas, *self.applied}))
         self._summarise()
         self.last_writes = dict.fromkeys(self.followed, revision)
 
@@ -212,7 +224,6 @@ class OwnedFolders:
 
     def _summarise(self) -> None:
         self.prefixes = tuple(sorted(self.schemas))
-        self.recorded = tuple(sorted({*self.schemas, *self.applied}))
         self.site_folders = tuple(sorted({*self.sections, *self._tables}))
         self.followed = tuple({*self.site_folders, *self.staged})
         self.size_bytes = sum(len(one.prefix) + len(one.text) for one in self.schemas.values())
