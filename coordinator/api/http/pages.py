@@ -1,8 +1,8 @@
 """Serves the web UI's files from memory. The index page refers to them under a digest of all files, so a browser keeps
 them until an upgrade changes that path, and a reload requests only the index page.
 
-Only the files that are installed with the package, and one generated module, are served. No file system path is ever
-built from a request.
+Only the files that are installed with the package, and one generated module, are served. `main.js` includes all
+modules that it imports. No file system path is ever built from a request.
 """
 
 import gzip
@@ -15,10 +15,12 @@ from collections.abc import Mapping
 
 from aiohttp import hdrs, web
 
+from coordinator.api.http import page_modules
 from tiercast import errors
 from tiercast_core.support import states
 
 INDEX = "index.html"
+MAIN = "main.js"
 TABLES = "tables.js"
 """The generated module through which the web UI gets the tables that it shares with the Python code."""
 POLICY = (
@@ -51,6 +53,7 @@ class WebUiFiles:
         folder = importlib.resources.files("coordinator.api") / "pages"
         installed = (item for item in folder.iterdir() if pathlib.PurePath(item.name).suffix in _TYPES)
         bodies = {item.name: item.read_bytes() for item in installed} | {TABLES: _ui_constant_tables()}
+        bodies[MAIN] = page_modules.join(MAIN, bodies)
         files = {name: _read(name, body) for name, body in bodies.items()}
         tags = json.dumps({name: tag for name, (_, tag, _, _) in files.items()}, sort_keys=True)
         self._digest = hashlib.sha256(tags.encode()).hexdigest()[:_DIGEST_CHARACTERS]

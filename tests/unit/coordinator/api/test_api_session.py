@@ -173,6 +173,13 @@ async def test_a_browser_keeps_the_files_of_the_web_ui_until_their_digest_change
 
 
 @pytest.mark.anyio
+async def test_the_main_script_of_the_web_ui_needs_no_further_request(client):
+    script = await (await client.get("/pages/main.js")).text()
+    assert not re.search(r"^(import|export)\b", script, re.MULTILINE)
+    assert script.count('const ORDER = ["stranded", ') == 1
+
+
+@pytest.mark.anyio
 async def test_a_browser_gets_pages_that_run_nothing_from_elsewhere_and_a_program_gets_text(client):
     shown = await client.get("/", headers={"Accept": "text/html,*/*"})
     assert (shown.content_type, shown.headers["Content-Security-Policy"]) == ("text/html", pages.POLICY)
