@@ -89,7 +89,7 @@ def import_(source: str, *, dry_run: bool, yes: bool, writer: kv_writes.Writer) 
     pairs = _without_server_keys(console, dump.values, usage)
     markers = [key for key in pairs if key_names.is_type_marker(key)]
     pairs = {key: value for key, value in pairs.items() if not key_names.is_type_marker(key)}
-    retyping = _compare_markers(console, markers) if usage.hides_types else []
+    retyping = _compare_markers(console, markers)
     different = _compare_with_store(console, pairs, usage.txn_conditions)
     values = {one.key: one.value for one in different}
     folders = list(filter(None, (kv_folder_copy.compare(console, one, values) for one in dump.folders.values())))

@@ -13,7 +13,7 @@ from tiercast_cli.console.output import printing
 @options.system
 @printing.output_option("table", "json", "yaml")
 def check_downgrade(release: str, form: str) -> int:
-    """List what stands in the way of a downgrade to the previous release.
+    """List what stands in the way of a downgrade to the previous version.
 
     The command changes nothing. It exits with code 4 if there is an obstacle.
     """

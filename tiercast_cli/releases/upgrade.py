@@ -154,7 +154,7 @@ def _upload(console: session.Session, client: api_client.Client, path: pathlib.P
 def start(source: str, *, at_once: bool, refreshes: bool, **given: Any) -> int:  # noqa: ANN401 click's options, each typed where it is declared
     """Roll out a release, and wait until all reachable servers run it.
 
-    FILE is an archive from `make dist`, and VERSION is a release that was uploaded earlier. Unless the document or an
+    FILE is an archive from `make dist`, and VERSION is a version that was uploaded earlier. Unless the document or an
     option sets other stages, one server goes first.
     """
     console = session.current()
@@ -192,7 +192,7 @@ def refresh(**given: Any) -> int:  # noqa: ANN401 as above
 @upgrade.command(epilog=options.examples("tiercast upgrade rollback", "tiercast upgrade rollback --by site"))
 @_ROLLOUT
 def rollback(**given: Any) -> int:  # noqa: ANN401 as above
-    """Return all servers to the release from before the last upgrade.
+    """Return all servers to the version from before the last upgrade.
 
     An upgrade that is still in its stages is aborted. A rollback ignores the stages and the window of the document.
     """

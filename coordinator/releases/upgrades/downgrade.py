@@ -1,4 +1,4 @@
-"""Lists what stands in the way of a downgrade to the previous release. The check changes nothing."""
+"""Lists what stands in the way of a downgrade to the previous version. The check changes nothing."""
 
 import re
 from collections.abc import AsyncIterator, Iterator, Sequence

@@ -234,13 +234,12 @@ def _plan(console: session.Session, folder: str, given: _Input, *, prune: bool, 
         )
     kv_mistakes.check_effects(console, plan)
     answers = given.passwords.add_to_plan(plan, stored, prune=prune)
-    if usage.hides_types:
-        schemas = kv_file.index_schemas(folder, plan.schemas.resulting.stored)
-        markers = [*kv_types.build_markers(stored, plan, codes, schemas, sections), *answers]
-        matcher = kv_changes.match_server_keys(usage)
-        kv_types.add_to_plan(
-            stored, plan, (one for one in markers if not matcher.matching_prefix(one.encode())), sections or ()
-        )
+    schemas = kv_file.index_schemas(folder, plan.schemas.resulting.stored)
+    markers = [*kv_types.build_markers(stored, plan, codes, schemas, sections), *answers]
+    matcher = kv_changes.match_server_keys(usage)
+    kv_types.add_to_plan(
+        stored, plan, (one for one in markers if not matcher.matching_prefix(one.encode())), sections or ()
+    )
     return _add_context(console, plan, stored, usage, kv_overwrites.Files(desired, given.change, prune, overwrite))
 
 
@@ -261,7 +260,7 @@ def _add_context(
     """Add what a complete plan means for the folder's history and for the changes of others."""
     folder = plan.prefix
     plan.guard = plan.guard or kv.FolderGuard(prefix=folder, revision=stored.revision, count=0, lenient=True)
-    plan.starts_history = usage.decides_stages and not folder.startswith(usage.history_prefixes)
+    plan.starts_history = not folder.startswith(usage.history_prefixes)
     plan.last_change = kv_changes.find_last_change(console, folder) if plan.keeps_keys else None
     if usage.replaces_changes and not plan.keeps_keys:
         plan.restated = kv_overwrites.restate(console, plan, stored, files)
