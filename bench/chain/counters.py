@@ -60,6 +60,14 @@ def descendants(root: int) -> list[int]:
     return [pid for pid in _tree(root) if pid != os.getpid()]
 
 
+def command_line(pid: int) -> bytes:
+    """Return the arguments of a process, or nothing if it has exited."""
+    try:
+        return (procfs.PROC / str(pid) / "cmdline").read_bytes()
+    except FileNotFoundError, ProcessLookupError:
+        return b""
+
+
 def tree_cpu_s(root: int) -> float:
     """Return the CPU time of `descendants`, including the children that they have waited for."""
     return _TICK_S * sum(sum(map(int, own[11:15])) for pid, own in _tree(root).items() if pid != os.getpid())

@@ -4,6 +4,7 @@ import concurrent.futures
 import json
 import os
 import pathlib
+from collections.abc import Sequence
 
 from bench.chain import branches, counters, servers, table
 from bench.demo import addresses, cluster, observe, story
@@ -15,7 +16,6 @@ _SHOP = {
     "files": {branches.SETTINGS_FILE: "tax={var:tax}\n"},
     "environment": {"SHOP_FILES": "{files}", "SHOP_RELEASE": "{artifact:app}"},
     "reload": "SIGCONT",
-    "applied": ["true"],
     "ready": {"after": "0s"},
 }
 FOLDER = "till/"
@@ -26,19 +26,25 @@ signal.pause()
 """
 
 
-def document(count: int, wanted: branches.DesiredState, *, publishes: bool = False) -> str:
+def document(
+    places: Sequence[addresses.ServerAddress],
+    wanted: branches.DesiredState,
+    *,
+    publishes: bool = False,
+    has_applied: bool = True,
+) -> str:
     """Return the document of the chain."""
-    places = branches.places(count)
     sites: dict[str, dict[str, object]] = {
         place.site: {"like": "branch", "servers": {"a": {"address": place.address, "roles": ["shop"]}}}
         for place in places
     }
     sites[places[0].site]["variables"] = {"tax": str(wanted.first_tax)}
+    shop = {**_SHOP, "applied": ["true"]} if has_applied else _SHOP
     return json.dumps(
         {
             "schema": "tiercast/2",
             "variables": {"version": str(wanted.version), "tax": str(wanted.tax)},
-            "site_templates": {"branch": {"roles": {"shop": {"type": "process", "params": _SHOP}}}},
+            "site_templates": {"branch": {"roles": {"shop": {"type": "process", "params": shop}}}},
             "sites": sites,
             **({"keys": {"publish": [FOLDER]}} if publishes else {}),
         }
@@ -82,7 +88,7 @@ class Tiercast:
 
     def _apply(self, wanted: branches.DesiredState, wait: str, *, publishes: bool = False) -> None:
         self._wanted, path = wanted, self._world.root / "chain.json"
-        path.write_text(document(self._count, wanted, publishes=publishes), encoding="utf-8")
+        path.write_text(document(branches.places(self._count), wanted, publishes=publishes), encoding="utf-8")
         timeout = f"{branches.COMMAND_S - 60:g}s"
         options = ("--yes", "--keep", "0", "--wait", wait, "--timeout", timeout)  # the peers take no turns either
         story.good(self._world.run("apply", str(path), *options, is_timed=True))

@@ -340,8 +340,9 @@ class ProcessRole:
 
     async def _begin_settings(self) -> bool:
         control = role_settings.Control(
-            self._current, self._start_now, self._restart_as_planned, self._restart_unhealthy, self.postpones_restart
-        )
+            self._current, self._start_now, self._restart_as_planned, self._restart_unhealthy,
+            self.postpones_restart, self._evidence.on_shared_reading,
+        )  # fmt: skip
         self._settings = role_settings.RoleSettings(control)
         return await self._settings.begin()
 
@@ -389,7 +390,7 @@ class ProcessRole:
         self._watch.flush_notifications()
         self._watch.handle(readiness.Reloading())
         self._signal(wanted.params.reload)
-        if wanted.params.applied is None:
+        if wanted.params.applied is None or wanted.params.applied == process_params.SKIPPED_CHECK:
             return
         outcome = captured.Outcome(None, "")
         with anyio.move_on_after(RELOAD_TAKEN_S):

@@ -23,6 +23,8 @@ WITH_ACTIVE = ("standby", "synced", "promote", "position")
 """The commands of a program in which the placeholder `{active}` is replaced."""
 _SET_BY_ROLE = ("LANG", "LOGNAME", "NOTIFY_SOCKET", "USER")
 _HOOKS = ("check", "applied", "pre_start", "post_stop", *WITH_ACTIVE)
+SKIPPED_CHECK = ("true",)
+"""The value of `applied` for which no command is run."""
 DEFAULT_START_TIMEOUT = "5m"
 START_TIMEOUT_MAX_S = 24 * 3600.0  # a day; a longer start is an error
 GIVE_UP_MAX_S = 7 * 86400.0  # a program that is busy for a week is never idle

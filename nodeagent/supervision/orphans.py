@@ -18,7 +18,7 @@ import contextlib
 import os
 import pathlib
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 
 import anyio
 import anyio.lowlevel
@@ -100,6 +100,20 @@ def find_processes(directory: pathlib.Path, role: str | None = None) -> tuple[ef
 
     The worker process itself comes first, so that the caller stops it before it can start more programs.
     """
+    return _find_among(procfs.processes(), directory, role)
+
+
+def find_for_measurement(directory: pathlib.Path, role: str) -> tuple[effects.ProcessId, ...]:
+    """Like `find_processes`, but the cost hardly depends on the machine's other processes, and a process may be missed.
+    All processes of a role descend from its worker process, which adopts their orphans.
+    """
+    descendants = process_tree.own_descendants() if reaping.is_subreaper_of(directory) else []
+    return _find_among(descendants or procfs.processes(), directory, role)
+
+
+def _find_among(
+    candidates: Iterable[procfs.Stat], directory: pathlib.Path, role: str | None
+) -> tuple[effects.ProcessId, ...]:
     result: set[effects.ProcessId] = set()
     workers: set[effects.ProcessId] = set()
     for process in recorded_processes(directory, role):
@@ -110,7 +124,7 @@ def find_processes(directory: pathlib.Path, role: str | None = None) -> tuple[ef
         marks.add(f"{ROLE_MARK}={role}".encode())
     grouped = frozenset() if spec.is_copied(directory) else control_group.member_pids(directory, role)
     all_processes, unmarked = [], []
-    for stat in procfs.processes():
+    for stat in candidates:
         if stat.pid == os.getpid():
             continue
         all_processes.append(stat)

@@ -7,7 +7,6 @@ values match, so another process that has reused the pid is never signalled.
 import contextlib
 import ctypes
 import os
-import pathlib
 import select
 import signal as signals
 from collections.abc import Iterable, Iterator
@@ -67,13 +66,35 @@ def exited_children() -> frozenset[int]:
     except ChildProcessError:
         return frozenset()
     result: set[int] = set()
-    for path in pathlib.Path("/proc/self/task").glob("*/children"):
+    for pid in _children("self"):
         with contextlib.suppress(OSError):
-            for word in path.read_bytes().split()[:CHILDREN_CHECKED]:
-                with contextlib.suppress(ChildProcessError):
-                    if os.waitid(os.P_PID, int(word), peek) is not None:
-                        result.add(int(word))
+            if os.waitid(os.P_PID, pid, peek) is not None:
+                result.add(pid)
     return frozenset(result)
+
+
+def own_descendants() -> list[procfs.Stat]:
+    """Return the running descendants of this process, without reading the status of any other process.
+
+    The kernel may leave out a child while another one exits, and some kernels list no children at all. The result
+    therefore suits a measurement, but not a clean-up.
+    """
+    result: dict[int, procfs.Stat] = {}
+    pending = list(_children("self"))
+    while pending:
+        if (pid := pending.pop()) not in result and (stat := procfs.stat(pid)) is not None and stat.is_running:
+            result[pid] = stat
+            pending += _children(pid)
+    return list(result.values())
+
+
+def _children(pid: int | str) -> Iterator[int]:
+    tasks, threads = f"/proc/{pid}/task", list[str]()
+    with contextlib.suppress(OSError):
+        threads = os.listdir(tasks)  # noqa: PTH208 pathlib would double the cost
+    for thread in threads:
+        with contextlib.suppress(OSError), open(f"{tasks}/{thread}/children", "rb", buffering=0) as file:  # noqa: PTH123 as above
+            yield from map(int, file.read().split()[:CHILDREN_CHECKED])
 
 
 def send(process: effects.ProcessId, signal: int) -> None:

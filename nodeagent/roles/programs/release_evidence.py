@@ -16,7 +16,7 @@ import anyio.to_thread
 from nodeagent.roles import process_params
 from nodeagent.roles.programs import program, readiness, role_metrics
 from nodeagent.supervision import exits
-from tiercast.metrics import experiment
+from tiercast.metrics import comparison, experiment
 from tiercast_core import role
 from tiercast_core.settings import program_starts
 lazy from tiercast.metrics import fetching
@@ -49,6 +49,8 @@ class ReleaseEvidence:
         self._phase = readiness.Phase.DOWN
         self._is_on_probation = self._is_following = False
         self._wake = anyio.Event()
+        self._shares_readings = False
+        self._own_reading_until = -math.inf
 
     def on_health(self, machine: readiness.Machine) -> None:
         """Note the start, the readiness and the end of a run. A reload counts as a start."""
@@ -68,6 +70,17 @@ class ReleaseEvidence:
         if self._phase is readiness.Phase.READY:
             self._begin_run(is_same_program=True)
             self._follow_if_due()
+
+    def on_shared_reading(self, reading: comparison.Reading, requested_at: float) -> None:
+        """Use a reading that was made for the role's settings, so that the program is not asked twice. A release on
+        probation makes its own readings.
+        """
+        if self._is_on_probation or self._experiment.phase is not experiment.Phase.STEADY:
+            return
+        self._shares_readings = True
+        if requested_at > self._own_reading_until:  # two readings in the wrong order would look like a reset
+            self._experiment.on_reading(reading, requested_at, self._now())
+        self._wake.set()
 
     async def before_stop(self) -> None:
         """Observe the program once more, if a trial is about to restart it."""
@@ -100,7 +113,7 @@ class ReleaseEvidence:
                 return report
 
     def _begin_run(self, *, is_same_program: bool = False) -> None:
-        memory, params = self._memory, self._current().params
+        memory, params, self._shares_readings = self._memory, self._current().params, False
         may_return = not (process_params.is_stateful(params) or params.restart_policy == "never")
         is_new = memory.settled not in (None, params) and (self._is_on_probation or not is_same_program)
         self._is_on_probation = is_new and may_return and self._context.is_on_trial()
@@ -123,15 +136,19 @@ class ReleaseEvidence:
     def _port_check_at(self) -> float:
         return math.inf if self._starts is None or self._phase is readiness.Phase.DOWN else self._starts.scan_at
 
+    def _read_at(self) -> float:
+        """Return when to read the metrics, which is only after a shared reading has failed to arrive."""
+        return self._experiment.read_at + (fetching.RESPONSE_S if self._shares_readings else 0.0)
+
     def _follow_if_due(self) -> None:
         """Most programs need no task, because they have no metrics and are not on trial."""
         self._wake.set()
-        if not self._is_following and min(self._port_check_at(), self._experiment.read_at) < math.inf:
+        if not self._is_following and min(self._port_check_at(), self._read_at()) < math.inf:
             self._is_following = True
             self._context.background(self._follow)
 
     async def _follow(self) -> None:
-        while (due_at := min(self._port_check_at(), self._experiment.read_at)) < math.inf:
+        while (due_at := min(self._port_check_at(), self._read_at())) < math.inf:
             self._wake = anyio.Event()
             if self._now() < due_at:
                 with anyio.move_on_after(due_at - self._now()):
@@ -153,7 +170,9 @@ class ReleaseEvidence:
             self._experiment.on_stop()
             return
         timeout_s = fetching.LAST_READING_S if is_last else fetching.RESPONSE_S
+        self._own_reading_until = math.inf
         reading = await anyio.to_thread.run_sync(fetching.read, endpoint, timeout_s, abandon_on_cancel=True)
+        self._own_reading_until = self._now()
         if not self._context.is_on_trial():
             self._end_trial()
         self._experiment.on_reading(reading, requested_at, self._now())

@@ -32,7 +32,7 @@ def find_endpoint(target: program.Program) -> fetching.Endpoint | None:
 
 
 def _read_with_memory(target: program.Program, endpoint: fetching.Endpoint, timeout_s: float) -> comparison.Reading:
-    processes = orphans.find_processes(pathlib.Path(target.context.node_directory), target.context.role)
+    processes = orphans.find_for_measurement(pathlib.Path(target.context.node_directory), target.context.role)
     size_bytes = procfs.total_memory_bytes(one.pid for one in processes)
     return fetching.read(endpoint, timeout_s)._replace(memory_bytes=size_bytes)
 
@@ -44,7 +44,10 @@ class RoleMetrics:
         fallback: settings_fallback.Fallback[Any],
         on_change: Callable[[], None],
         note: Callable[[str], None],
+        share: Callable[[comparison.Reading, float], None],
     ) -> None:
+        """`share` receives each reading, with the time of its request."""
+        self._share = share
         self._current, self._fallback, self._on_change, self._note = current, fallback, on_change, note
         self._endpoint, self._now = find_endpoint(current()), current().context.clock.monotonic
         self._wake, self._warnings = anyio.Event(), experiment.Warnings()
@@ -81,6 +84,7 @@ class RoleMetrics:
         reading = await anyio.to_thread.run_sync(
             _read_with_memory, self._current(), self._endpoint, timeout_s, abandon_on_cancel=True
         )
+        self._share(reading, requested_at)
         phase, summary = self._fallback.experiment.phase, self.summarize()
         self._fallback.on_reading(reading, requested_at, self._now())
         for warning in self._warnings.find_new(self._fallback.experiment):

@@ -28,6 +28,7 @@ from nodeagent.supervision import output, saved_settings
 from tiercast import errors
 from tiercast.api import readers
 from tiercast.common import key_names, key_secrets, key_types, limits, redaction, wording
+from tiercast.metrics import comparison
 from tiercast.settings import cache_file
 from tiercast_core import role
 from tiercast_core.document import replica_sets
@@ -67,6 +68,7 @@ class Control(NamedTuple):
     abandon: Callable[[], None]
     """Restarts a program that runs but does not work."""
     postpones_restart: Callable[[], Awaitable[str]]
+    share_reading: Callable[[comparison.Reading, float], None]
 
 
 def convert(target: program.Program, snapshot: settings_feed.Snapshot) -> dict[str, str]:
@@ -159,7 +161,9 @@ class RoleSettings:
                 values = self._to_values(settings_feed.Snapshot(previous.keys, previous.revision))
                 self._fallback.previous = settings_fallback.Previous(values, previous.until - self._wall_offset_s())
         self._turns, self._passes_probes = settings_turns.TurnTaker(self._fallback), False
-        self._metrics = role_metrics.RoleMetrics(control.current, self._fallback, self._changed, self._note)
+        self._metrics = role_metrics.RoleMetrics(
+            control.current, self._fallback, self._changed, self._note, control.share_reading
+        )
         self._latest: settings_feed.Snapshot | None = None
         self._invalid = ""
         """Why the keys of `_latest` cannot be variables."""

@@ -15,7 +15,7 @@ import pytest
 
 from bench import ports
 from nodeagent.roles import process
-from nodeagent.roles.programs import watching
+from nodeagent.roles.programs import captured, watching
 from nodeagent.supervision import control_group, exits, orphans, ready_marks, reaping
 from tests.integration import nodes, processes
 from tests.integration.programs.process_roles import QUICK, SERVICE, asynchronous, plain, service, sh
@@ -109,6 +109,25 @@ async def test_a_reload_counts_once_the_program_has_taken_it_and_is_taken_back_o
         ack = await node.reaches("accepted", "refused", "reload_not_taken")
         assert "has two" in ack.detail
         await conditions.eventually(lambda: node.output("web1").strip().endswith("config two"))
+
+
+@asynchronous
+async def test_a_reload_without_a_check_starts_no_command(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    port, commands, run = ports.free(), [], captured.run
+
+    async def record(launcher: Any, command: Any, within_s: float) -> captured.Outcome:
+        commands.append(command.argv)
+        return await run(launcher, command, within_s)
+
+    monkeypatch.setattr(captured, "run", record)
+    async with nodes.Node(tmp_path).life() as node:
+        for text, applied in (("one", ["true"]), ("two", ["true"]), ("three", ["true", "again"])):
+            node.take(service(port, text, applied=applied))
+            await node.reaches("ready")
+            await conditions.eventually(lambda text=text: f"config {text}" in node.output("web1"))
+    assert commands == [("true", "again")]
 
 
 @asynchronous
@@ -397,6 +416,23 @@ def subreaper(tmp_path: pathlib.Path) -> Iterator[None]:
     reaping.become_subreaper(tmp_path)
     yield
     assert process_tree.set_subreaper(enabled=False)
+
+
+@asynchronous
+async def test_a_measurement_finds_children_and_daemons_without_reading_all_processes(
+    tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch, subreaper: None
+) -> None:
+    daemon = "env -i PATH=/usr/bin:/bin setsid sh -c 'echo daemon $$; exec sleep 1000'"
+    async with nodes.Node(tmp_path).life() as node:
+        node.take(sh(f"(({daemon}) &) ; sleep 1000 & echo child $!; wait"))
+        await conditions.eventually(lambda: len(node.output("web1").split()) == 4)
+        pids = set(map(int, node.output("web1").split()[1::2]))
+        await conditions.eventually(lambda: len(orphans.find_processes(tmp_path, "web1")) == 3)
+        expected, read, stat = orphans.find_processes(tmp_path, "web1"), set(), procfs.stat
+        monkeypatch.setattr(procfs, "stat", lambda pid: read.add(int(pid)) or stat(pid))
+        assert orphans.find_for_measurement(tmp_path, "web1") == expected
+        assert pids <= {one.pid for one in expected}
+        assert os.getppid() not in read
 
 
 @asynchronous

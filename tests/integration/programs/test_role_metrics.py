@@ -1,17 +1,19 @@
 """A role with `metrics` restarts a real program to compare its settings. The server agent is a fake."""
 
+import collections
 import socket
 import sys
 
 import anyio
 import pytest
 
+from bench import ports
 from nodeagent import testing
 from nodeagent.roles import process_type
 from nodeagent.roles.programs import settings_feed
 from tests.support import conditions, manual
 from tiercast.api import readers
-from tiercast.metrics import experiment
+from tiercast.metrics import experiment, fetching
 
 pytestmark = pytest.mark.integration
 SERVICE = str(manual.DOCS.parent / "tests/support/measured_service.py")
@@ -66,3 +68,28 @@ def test_a_role_rejects_failing_settings_until_its_metrics_are_removed(tmp_path,
         assert (tmp_path / "state/role1/till.rules").read_text().split() == ["good", "bad", "good", "bad", "good"]
         node.change(plain)
         await_report(lambda ack: (ack.revision, ack.rejected, ack.metrics) == (2, 0, None))
+
+
+def test_the_settings_and_the_release_of_a_role_share_their_readings(tmp_path, monkeypatch):
+    feed, read, readings = Feed(), fetching.read, []
+    monkeypatch.setattr(settings_feed, "Feed", lambda *_: feed)
+    monkeypatch.setattr(experiment, "SHORT_PAUSE_S", 0.05)
+    monkeypatch.setattr(fetching, "RESPONSE_S", 600.0)
+    monkeypatch.setattr(fetching, "read", lambda *arguments: readings.append(None) or read(*arguments))
+    recorded, on_reading = collections.Counter(), experiment.Experiment.on_reading
+    monkeypatch.setattr(
+        experiment.Experiment, "on_reading", lambda *args: recorded.update(args[:1]) or on_reading(*args)
+    )
+    port = ports.free()
+    params = {
+        "command": [sys.executable, "-S", SERVICE, "till", str(port)],
+        "ready": {"tcp": port, "address": "127.0.0.1"},
+        "settings": "till/",
+        "metrics": {"port": port},
+    }
+    with testing.Node(process_type.TYPE, tmp_path) as node:
+        node.start(params)
+        conditions.until(
+            lambda: sum(count >= 20 for count in list(recorded.values())) == 2, "both have 20 readings", 60
+        )
+    assert len(readings) < 0.75 * recorded.total()
