@@ -10,6 +10,7 @@ from typing import Any
 from tiercast.common import limits
 from tiercast_core import role
 from tiercast_core.document import core_params
+from tiercast_core.host import lazy_imports
 
 
 def _load_mic() -> Callable[[], role.Role]:
@@ -31,6 +32,7 @@ def _load_dc() -> Callable[[], role.Role]:
 
 
 def _load_ws() -> Callable[[], role.Role]:
+    lazy_imports.defer_reexports("aiohttp")  # the role needs only its server, and its client costs 4 MiB
     from coordinator.runtime.roles import ws  # noqa: PLC0415 as above
 
     return ws.WsRole

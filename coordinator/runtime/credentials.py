@@ -15,7 +15,7 @@ import msgspec
 from coordinator.runtime import server_state
 from tiercast import errors
 from tiercast.common import settings
-from tiercast_core.hop import ledger, mic_client
+from tiercast_core.hop import ledger
 from tiercast_core.host import disk, ticks
 from tiercast_core.propagation import mirror
 from tiercast_core.trust import authority, signing
@@ -100,16 +100,3 @@ def read(layout: settings.ServerDirectoryLayout) -> Credentials:
     stored = ledger.ConfigCache(server_state.ReadOnlyDisk(disk.DirectoryDisk(layout.ledger))).load().objects
     trust = mirror.stored_trust({mirror.TRUST_KEY: first, **stored}, ring)
     return Credentials(identity, trust, stored.get(mirror.ADMISSION_PREFIX + identity.server_id, b""))
-
-
-def update_client_credentials(link: mic_client.Upstream, held: Credentials) -> None:
-    """Update the credentials of `link`, the client through which a role talks to the coordinator. `held` contains
-    the server's current trust bundle and membership record. If the server's previous certificate had expired or
-    came from an older CA, the client also reconnects.
-
-    Some roles receive no trust bundle over their own connection. Without this call, such a role could not verify
-    the coordinator after a key rotation.
-    """
-    link.accept_signed_objects(tuple(raw for raw in (held.trust.raw, held.admission) if raw))
-    if held.returned:
-        link.redial()

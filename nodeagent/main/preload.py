@@ -14,7 +14,7 @@ import msgspec
 from cryptography.hazmat.primitives.asymmetric import ed25519
 
 from nodeagent.basedrole import events
-from nodeagent.main import immortal, node
+from nodeagent.main import heap_gaps, immortal, node
 from nodeagent.roles import process_params
 from nodeagent.supervision import ready_marks, spec
 from tiercast.api import program_messages
@@ -113,6 +113,7 @@ def import_shared_code(*optional: str, immortalize: bool = True) -> LoadedCodeSn
     gc.collect()
     if immortalize:
         immortal.mark_all()
+        heap_gaps.fill()
     gc.freeze()  # a collection in a worker process would otherwise write to every object, and so copy it
     syscalls.release_free_memory()
     return code

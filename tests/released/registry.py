@@ -24,7 +24,7 @@ from coordinator.releases.artifacts import catalogue
 from coordinator.releases.revisions import reverts
 from coordinator.runtime.cluster import decision, exchange, member_list
 from coordinator.runtime.store import control_socket, copies, engine, handover, receive
-from coordinator.servers import ws_certificate
+from coordinator.servers import https_terms
 from coordinator.state import (
     alert_destinations,
     bootstrap,
@@ -346,8 +346,8 @@ _JSON: dict[str, Any] = {
     "events of MIC": views.EventsView,
     "ws redirect": api_clients.Redirect,
     "ws remaining clients": api_clients.Remaining,
-    "ws certificate request": ws_certificate.CertificateRequest,
-    "ws certificate": ws_certificate.Issued,
+    "ws certificate request": https_terms.CertificateRequest,
+    "ws certificate": https_terms.Issued,
     "session login": sessions.Login,
     "session link": sessions.Link,
     "identity file": authority._BundleFile,

@@ -55,6 +55,34 @@ def test_a_site_relay_loads_neither_the_coordinator_nor_the_store() -> None:
     )
 
 
+def test_a_site_relay_does_not_load_the_routes_of_the_api() -> None:
+    assert complaint(["nodeagent.main.run_server", "coordinator.ic.ic"], ("tiercast.api.routes",)) == ""
+
+
+def test_a_web_role_loads_neither_the_coordinator_nor_the_store() -> None:
+    heavy = ("coordinator.request", "coordinator.keyspace", "coordinator.state", "coordinator.store")
+    assert complaint(["coordinator.runtime.roles.ws", "coordinator.runtime.roles.dc"], heavy) == ""
+
+
+def test_a_web_role_loads_the_client_of_aiohttp_only_if_another_role_uses_it() -> None:
+    probe = """
+import sys
+from coordinator import role_types
+role_types.WS.load()
+assert "aiohttp.web" in sys.modules and "aiohttp.client" not in sys.modules
+assert (sys.get_lazy_imports(), sys.get_lazy_imports_filter()) == ("normal", None)
+import coordinator.external.https  # a coordinator does this in a thread, which must leave nothing to load later
+assert "aiohttp.client" in sys.modules
+import aiohttp
+assert aiohttp.tracing.TraceConfig is aiohttp.TraceConfig
+"""
+    subprocess.run([sys.executable, "-c", probe], cwd=tree.ROOT, timeout=60, check=True)
+
+
+def test_a_coordinator_loads_the_formats_of_notifications_only_when_it_sends_one() -> None:
+    assert complaint(["coordinator.runtime.roles.mic"], ("email.message", "html")) == ""
+
+
 def test_the_etcd_port_of_a_relay_does_not_load_the_coordinator() -> None:
     names = [f"coordinator.api.etcd.{one}" for one in ("client_certificates", "forwarded_writes", "replica_port")]
     assert complaint(names, ("coordinator.mic.service",)) == ""

@@ -1,6 +1,7 @@
 """Lets a short command load each imported module on first use, because imports are most of its time.
 
 The imports in other libraries and in a user's modules stay eager, because they may be there for their effects.
+A long-running process imports eagerly, and defers at most the re-exports of a library of which it needs only a part.
 """
 
 import contextlib
@@ -28,6 +29,22 @@ def begin() -> None:
 
 def _may_defer(importer: str | None, _imported: str, _names: tuple[str, ...] | None) -> bool:
     return importer is not None and importer.partition(".")[0] in _IMPORTERS
+
+
+def defer_reexports(package: str) -> None:
+    """Import a package without the submodules that its `__init__` imports. Each of them is loaded when it is
+    imported directly, or when one of its re-exported names is first used.
+    """
+    if package in sys.modules or sys.get_lazy_imports() != "normal":
+        return
+    previous = sys.get_lazy_imports_filter()
+    sys.set_lazy_imports_filter(lambda importer, _imported, _names: importer == package)
+    sys.set_lazy_imports("all")
+    try:
+        importlib.import_module(package)
+    finally:
+        sys.set_lazy_imports("normal")
+        sys.set_lazy_imports_filter(previous)
 
 
 def end() -> None:

@@ -18,6 +18,7 @@ import anyio.to_thread
 import msgspec
 
 from coordinator.runtime import credentials, server_state
+from coordinator.runtime.roles import client_credentials
 from tiercast import errors
 from tiercast.api import people
 from tiercast.common import limits, redaction, settings
@@ -57,7 +58,7 @@ class DcRole:
         context.background(self._watch)
         context.background(self._sync_roster)
         layout = settings.ServerDirectoryLayout(context.server_directory)
-        learn = functools.partial(credentials.update_client_credentials, self._link)
+        learn = functools.partial(client_credentials.update, self._link)
         context.background(functools.partial(credentials.watch, self._local_state, layout, learn))
 
     async def _watch(self) -> None:

@@ -17,7 +17,7 @@ from aiohttp import web
 from coordinator.api.http import answer_cache, forwarding, redirection, server
 from coordinator.runtime import credentials, listener_health, server_state
 from coordinator.runtime import former_addresses as runtime_former_addresses
-from coordinator.runtime.roles import own_certificate, ws_certificate
+from coordinator.runtime.roles import client_credentials, own_certificate, ws_certificate
 from tiercast import errors
 from tiercast.common import endpoints, settings
 from tiercast_core import names, role
@@ -104,7 +104,7 @@ class WsRole:
 
     def _on_credentials(self, current: credentials.Credentials) -> None:
         assert self._link is not None
-        credentials.update_client_credentials(self._link, current)
+        client_credentials.update(self._link, current)
         self._renewal_trigger.set()
 
     async def _listen(self, pair: ws_certificate.CertKeyPair) -> None:

@@ -19,7 +19,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
 from coordinator.runtime import server_state
-from coordinator.servers import ws_certificate
+from coordinator.servers import https_terms
 from tiercast import errors
 from tiercast.common import redaction
 from tiercast_core import effects, role
@@ -87,7 +87,7 @@ class CertificateManager:
         only a server that issues its own certificate can list the addresses that it has now.
         """
         document = accepted_document(self._context)
-        known = () if document is None else ws_certificate.addresses(document, self._context.server)
+        known = () if document is None else https_terms.addresses(document, self._context.server)
         listening = self._context.address
         is_own_issuer = listening == expansion.ANY_ADDRESS and self._load_authority() is not None
         result = dict.fromkeys((*(machine_addresses.reaching(listening) if is_own_issuer else (listening,)), *known))
@@ -95,7 +95,7 @@ class CertificateManager:
 
     @property
     def _public_names(self) -> tuple[str, ...]:
-        return ws_certificate.public_names(accepted_document(self._context), self._context.server)
+        return https_terms.public_names(accepted_document(self._context), self._context.server)
 
     def load_saved(self) -> CertKeyPair | None:
         """Return the certificate and key that are saved on disk, or None if they are missing or no longer valid."""
@@ -143,12 +143,12 @@ class CertificateManager:
         key = certificates.new_key()
         request = certificates.signing_request(key, self._context.server).decode()
         code, data = await self._link.ask(
-            operations.WS_CERTIFICATE.name, msgspec.json.encode(ws_certificate.CertificateRequest(request))
+            operations.WS_CERTIFICATE.name, msgspec.json.encode(https_terms.CertificateRequest(request))
         )
         if code:
             raise errors.NoCoordinatorError(f"the coordinator did not issue an HTTPS certificate (error code {code})")
         try:
-            issued = msgspec.json.decode(data, type=ws_certificate.Issued)
+            issued = msgspec.json.decode(data, type=https_terms.Issued)
             certificate_pem = issued.certificate_pem.encode()
             if _public_key_pem(certificate_pem) != certificates.public_pem(key):
                 raise errors.ProtocolError(

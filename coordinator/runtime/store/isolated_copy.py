@@ -17,7 +17,7 @@ import msgspec
 
 from coordinator.auth import accounts
 from coordinator.runtime.store import adoption, handover, recovery
-from coordinator.servers import ws_certificate
+from coordinator.servers import https_terms
 from coordinator.state import alert_destinations, bootstrap, job_table, join_tokens, keys
 from coordinator.status.problems import notifying, tracking
 from coordinator.store import commands, mvcc
@@ -50,7 +50,7 @@ def choose_address(document: model.Document, given: str, own: Sequence[str]) -> 
         ipaddress.ip_address(address)
         for name, server in document.servers.items()
         for address in (
-            *ws_certificate.addresses(document, name),
+            *https_terms.addresses(document, name),
             *([expansion.LOOPBACK] if model.AUTO in server.interfaces.values() else []),
         )
     }

@@ -16,12 +16,13 @@ from coordinator.external import connections
 from coordinator.request import context
 from coordinator.secrets import records, revisions, versions
 from coordinator.state import alert_destinations
-from coordinator.status.problems import deferrals, formats, outbox, saving, tracking
+from coordinator.status.problems import deferrals, outbox, saving, tracking
 from tiercast import errors
 from tiercast.api import findings, problems
 from tiercast_core.document import admin_access, expansion, receivers
 from tiercast_core.host import logs
 from tiercast_core.trust import secret_values
+lazy from coordinator.status.problems import formats
 
 PREFIX, DEFERRED_PREFIX = b"/private/notices/", b"/private/deferred-mail/"
 TEST_S = 50.0  # a client waits 60 s for the response
@@ -186,6 +187,8 @@ async def _send(
         url = receiver.url if isinstance(receiver.url, str) else await _secret_url(ctx, receiver.secret)
         if fault := receivers.invalid_url_reason(url, is_mail=receiver.is_mail):
             return outbox.Result(f"its URL {fault}")
+        # Only a coordinator with a receiver needs the formats, whose libraries take long enough to delay heartbeats.
+        await anyio.to_thread.run_sync(importlib.import_module, "coordinator.status.problems.formats")
         result = await _transmit(url, encode(), receiver, ctx.clock.wall())
         format_advice = receivers.suggest_format(url, receiver) if result.is_rejected else ""
         if result.cause and (advice := format_advice or receivers.url_advice(url, receiver)):

@@ -18,7 +18,7 @@ from cryptography import x509
 
 from bench import https_trust
 from coordinator.runtime.roles import mic, ws, ws_certificate
-from coordinator.servers import ws_certificate as servers_ws_certificate
+from coordinator.servers import https_terms
 from tests.support import builders, core_roles, mic_world
 from tiercast import errors
 from tiercast.api import base
@@ -198,7 +198,7 @@ def test_a_new_name_in_the_document_reaches_the_certificate_at_once(
         ):
             await mic_world.until(lambda: healthy(served))
             place = n1.directory / "state" / "wsn1" / ws_certificate.CERTIFICATE_FILE
-            monkeypatch.setattr(servers_ws_certificate, "public_names", lambda *_: ("new.example",))
+            monkeypatch.setattr(https_terms, "public_names", lambda *_: ("new.example",))
             await served.configured(served._context.view())
             await mic_world.until(lambda: b"new.example" in ssl.PEM_cert_to_DER_cert(place.read_text()))
 
@@ -264,11 +264,11 @@ def test_the_coordinator_certifies_only_the_addresses_of_the_document(
             request = certificates.signing_request(certificates.new_key(), "c1").decode()
             code, data = await link.ask(
                 operations.WS_CERTIFICATE.name,
-                msgspec.json.encode(servers_ws_certificate.CertificateRequest(request)),
+                msgspec.json.encode(https_terms.CertificateRequest(request)),
             )
             assert code == ""
             issued = x509.load_pem_x509_certificate(
-                msgspec.json.decode(data, type=servers_ws_certificate.Issued).certificate_pem.encode()
+                msgspec.json.decode(data, type=https_terms.Issued).certificate_pem.encode()
             )
             named = issued.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
             assert named.get_values_for_type(x509.IPAddress) == [ipaddress.ip_address(core_roles.N1)]

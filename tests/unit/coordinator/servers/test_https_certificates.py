@@ -4,7 +4,7 @@ import anyio
 import msgspec
 import pytest
 
-from coordinator.servers import ws_certificate
+from coordinator.servers import https_terms, ws_certificate
 from tests.support import mic_world
 from tiercast import errors
 from tiercast_core import names
@@ -48,7 +48,7 @@ def test_only_a_web_role_that_the_document_places_there_is_certified(
     async def main() -> None:
         served, _ = await mic_world.World().open()
         request = certificates.signing_request(certificates.new_key(), "c1").decode()
-        data = msgspec.json.encode(ws_certificate.CertificateRequest(request))
+        data = msgspec.json.encode(https_terms.CertificateRequest(request))
         with pytest.raises(errors.NotAllowedError):
             ws_certificate.issue(served.ctx, child(kind, name, server), data)
         with pytest.raises(errors.NotAllowedError):

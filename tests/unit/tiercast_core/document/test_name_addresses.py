@@ -5,7 +5,7 @@ import types
 import pytest
 
 from coordinator.api.etcd import about
-from coordinator.servers import ws_certificate
+from coordinator.servers import https_terms
 from coordinator.store import membership
 from tests.support import builders, mic_world
 from tiercast.common import limits
@@ -56,8 +56,8 @@ def test_an_instance_of_a_standby_group_cannot_have_a_name():
 
 def test_the_cluster_address_belongs_to_the_master_site_alone():
     value = document(lambda plain: plain["sites"]["central"].update(cluster_address="all.example"), c1="hq.example")
-    assert ws_certificate.public_names(value, "c1") == ("hq.example", "all.example")
-    assert ws_certificate.public_names(value, "n1") == ()
+    assert https_terms.public_names(value, "c1") == ("hq.example", "all.example")
+    assert https_terms.public_names(value, "n1") == ()
     urls = admin_access.announced_urls(expansion.expand(value), names.RoleName("ws1"))
     assert urls == ("https://hq.example:8443", "https://all.example:8443")
     assert errors_of(document(lambda plain: plain["sites"]["north"].update(cluster_address="all.example")))

@@ -4,7 +4,7 @@ import types
 
 import pytest
 
-from coordinator.servers import ws_certificate
+from coordinator.servers import https_terms
 from tests.support.source_documents import CATALOGUE, check, compiled, only_finding, roles, shop
 from tiercast_core.document import admin_access, expansion, initial_document, topology, validation
 from tiercast_core.document.changes import transition
@@ -70,8 +70,8 @@ def test_a_reference_from_another_site_is_the_public_address():
 
 
 def test_the_web_certificate_covers_the_public_name_or_address():
-    assert ws_certificate.public_names(compiled(NAT), "hq1") == ("hq.acme.example",)
-    assert ws_certificate.addresses(compiled(public("203.0.113.7")), "hq1") == ("10.0.0.11", "203.0.113.7")
+    assert https_terms.public_names(compiled(NAT), "hq1") == ("hq.acme.example",)
+    assert https_terms.addresses(compiled(public("203.0.113.7")), "hq1") == ("10.0.0.11", "203.0.113.7")
 
 
 def test_nobody_dials_a_server_with_an_automatic_address():
