@@ -6,12 +6,14 @@ The parser of `prometheus_client` is slow, so it sees only the lines that count 
 import collections
 import math
 import re
+import time
 from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from tiercast import errors
 from tiercast.metrics import comparison
 
 SAMPLES = 20_000  # lines that count requests; parsing them takes a few seconds
+LINES_AT_ONCE = 8  # otherwise, a probe in another thread would wait 5 ms for the interpreter after each system call
 LINE_BYTES = 16 * 1024  # of such a line, because the parser's time grows faster than the length
 DURATIONS = {
     "http_server_requests_seconds": 1.0,  # Micrometer, which Spring Boot uses
@@ -60,6 +62,8 @@ def total(lines: Iterable[bytes], ignored_paths: Collection[str] = ()) -> compar
         if number >= SAMPLES:
             raise UnreadableError(f"the response has too many series of requests (limit {SAMPLES} lines)")
         is_declared = True
+        if number % LINES_AT_ONCE == LINES_AT_ONCE - 1:
+            time.sleep(0)  # lets the other threads run
         if line.startswith(b"#"):
             continue
         name, labels, value = _parse(line)

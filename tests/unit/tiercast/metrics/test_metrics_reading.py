@@ -6,6 +6,7 @@ import socket
 import subprocess
 import sys
 import threading
+import types
 
 import pytest
 
@@ -175,3 +176,10 @@ def test_the_parser_is_loaded_only_by_a_reading():
         "import sys, tiercast.metrics.experiment, tiercast.metrics.fetching; print('prometheus_client' in sys.modules)"
     )
     assert subprocess.check_output([sys.executable, "-c", script], text=True) == "False\n"
+
+
+def test_the_parser_lets_other_threads_run_after_every_few_lines(monkeypatch):
+    pauses = []
+    monkeypatch.setattr(parsing, "time", types.SimpleNamespace(sleep=pauses.append))
+    parsing.total([b'http_requests_total{code="200"} 1'] * (5 * parsing.LINES_AT_ONCE))
+    assert pauses == [0] * 5
