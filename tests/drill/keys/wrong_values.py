@@ -235,7 +235,7 @@ class Drill:
     # --- the changes --------------------------------------------------------------------------------------------------
 
     def _prepare(self, case, value):
-        (file := self._programs / f"{case.name}.yaml").write_text(f"mode: {value}\n", encoding="utf-8")
+        (file := self._programs / f"{case.name}.yaml").write_text(f"mode: '{value}'\n", encoding="utf-8")
         return "apply", str(file), case.folder, "--yes"
 
     def _change(self, case):
