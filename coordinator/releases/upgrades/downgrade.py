@@ -40,7 +40,6 @@ async def find_obstacles(
     ]
     warnings = []
     if secrets := await _list_folders_secrets(ctx):
-        obstacles += await _secret_obstacles(ctx, secrets)
         warnings.append(
             f"{request.release} ignores these secrets of folders: "
             f"{wording.listing([key_secrets.to_secret_name(one) for one in secrets])}; give their readers `--secrets` "
@@ -71,6 +70,9 @@ async def unreadable_data(ctx: context.RequestContext, protocol: int, store_leve
             what = "a value of the key" if feature.matching else "the key"
             message = f"the source of the active document uses {what} {feature.name}, which the release cannot compile"
             yield Obstacle("document", message, "remove it, and apply the document")
+    if protocol < features.FOLDER_SECRETS.since and (secrets := await _list_folders_secrets(ctx)):
+        for obstacle in await _secret_obstacles(ctx, secrets):
+            yield obstacle
     if ctx.store.level > store_level:
         message = f"the store has feature level {ctx.store.level}, which the release cannot open"
         yield Obstacle("store_level", message, "restore a backup from before the upgrade")

@@ -6,6 +6,7 @@ import functools
 import hashlib
 import io
 import socket
+import types
 import zlib
 
 import anyio
@@ -16,7 +17,9 @@ import pytest
 from coordinator.auth import accounts, scopes
 from coordinator.releases.artifacts import catalogue, site_access, uploads
 from coordinator.releases.rollout.rules import cohorts
+from coordinator.releases.upgrades import downgrade
 from coordinator.request import context, permissions
+from coordinator.settings import secret_readers
 from coordinator.store import commands
 from nodeagent.installer import from_server
 from tests.released import releases as released
@@ -158,6 +161,32 @@ async def test_a_release_that_cannot_run_the_system_is_refused(system, described
     )
     await system.upload("1.0", **described)
     assert ((await system.upgrade("1.0"))[0], system.release) == ("refused", "")
+
+
+@pytest.mark.parametrize(
+    ("entry", "protocol", "is_refused"),
+    [({}, 14, True), ({"environment": "DB_PASSWORD"}, 14, False), ({}, 15, False)],
+)
+async def test_a_rollback_is_refused_if_a_role_would_lose_its_password(
+    system, monkeypatch, entry, protocol, is_refused
+):
+    for version, described in (("1.0", {"protocol": protocol}), ("2.0", {})):
+        await system.upload(version, **described)
+        await system.upgrade(version)
+    entries = ["/kv/shop/DB_PASSWORD"]
+    role = types.SimpleNamespace(name="till", params={"secrets": {"db": {"from": "shop/DB_PASSWORD", **entry}}})
+
+    async def list_secrets(_ctx):
+        return entries
+
+    async def find_roles(*_arguments):
+        return [(role, entries)]
+
+    monkeypatch.setattr(downgrade, "_list_folders_secrets", list_secrets)
+    monkeypatch.setattr(secret_readers, "find_roles", find_roles)
+    code, response = await system.upgrade(rollback=True)
+    assert (code, system.release) == (("refused", "2.0") if is_refused else ("", "1.0"))
+    assert ("without the secrets of their settings: till" in str(response)) is is_refused
 
 
 async def test_a_server_that_restarts_its_agent_for_an_upgrade_is_not_lost_immediately(system):
