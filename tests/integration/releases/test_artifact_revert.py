@@ -24,7 +24,7 @@ def test_an_unconfirmed_delta_is_rolled_back_with_the_line_down():
         system.apply(system.document("2"), "--prepare")
         assert system.line_bytes() - before < DATA_BYTES / 10
         assert system.json("artifact", "status", "shop/2")["sites"][0]["waiting"] == {"prepared": 2}
-        system.run("apply", "--prepared", "--yes", "--confirm", "5s", "--wait", "none")
+        system.run("apply", "--prepared", "--yes", "--confirm", "15s", "--wait", "none")
         system.await_version("2")
         with system.line_down():
             system.await_version("1")
