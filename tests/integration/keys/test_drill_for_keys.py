@@ -11,7 +11,7 @@ from tests.drill.keys import faults
 
 @pytest.mark.root
 @pytest.mark.programs
-@pytest.mark.timeout(3000)
+@pytest.mark.timeout(7200)  # the drill shares two cores with all other system tests
 @pytest.mark.parametrize(
     ("options", "played"),
     [
