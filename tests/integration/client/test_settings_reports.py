@@ -88,6 +88,11 @@ def await_states(system, folder, *states):
     return found
 
 
+def await_last_reports():
+    """Wait until the closed settings of this process have sent their last reports."""
+    conditions.until(lambda: not any(one.is_closed for one in reports._running_reporters()), "the reports are sent")
+
+
 def put_secret(system, name, value):
     system.request(base.Verb.SECRET_PUT, secrets.Put(name=name, value=value.encode()))
 
@@ -591,9 +596,11 @@ def test_a_removed_secret_revokes_access_but_never_becomes_a_default_in_silence(
         for model in (Keys, dataclasses.make_dataclass("Plain", [("size", int), ("signing", str, "changeme")])):
             with pytest.raises(tiercast.InvalidSettingsError, match=f"{folder}signing"):
                 client.settings(folder, model, secrets=folder)
+        await_last_reports()
         revoked = dataclasses.make_dataclass("Revoked", [("size", int), ("visitor", str | None, None)])
         with client.settings(folder, revoked, secrets=folder) as restarted:
             assert restarted.current == revoked(1)
+            await_states(system, folder, "current", "current")  # its first report replaces the failed starts
 
         put_secret(system, f"{folder}signing", "another horse")
         conditions.until(lambda: settings.error is None)
