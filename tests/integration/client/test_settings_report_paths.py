@@ -10,6 +10,7 @@ import pytest
 from coordinator.keys import followers
 from coordinator.settings import readers as coordinator_readers
 from coordinator.state import token_table
+from tests.integration.client import report_threads
 from tests.support import conditions, direct_world
 from tiercast import errors
 from tiercast.api import base, frames, readers
@@ -42,7 +43,7 @@ def test_the_reporting_thread_sends_a_change_only_after_a_refusal(tmp_path, monk
         return revision
 
     send_ack, record, by_thread, first = reports.send_ack, coordinator_readers._record, [], {}
-    monkeypatch.setattr(reports, "send_ack", send)
+    report_threads.intercept(monkeypatch, send)
     monkeypatch.setattr(reports, "SPACING_S", 0.0)
     with direct_world.running(tmp_path) as system, contextlib.closing(system.client()) as client:
         reporter = client.settings("shop/", Pool, allow_empty=True)._process.get().reporter
@@ -107,7 +108,7 @@ def test_a_periodic_report_needs_a_response_only_while_nobody_reads_the_watch(tm
         return readers.REPORT_S
 
     send_ack, confirmed, may_return = reports.send_ack, [], threading.Event()
-    monkeypatch.setattr(reports, "send_ack", send)
+    report_threads.intercept(monkeypatch, send)
     monkeypatch.setattr(readers, "REPORT_S", 0.05)
     with direct_world.running(tmp_path) as system, contextlib.closing(system.client()) as client:
         client.put("shop/size", "0")

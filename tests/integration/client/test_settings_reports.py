@@ -18,6 +18,7 @@ import pytest
 
 import tiercast
 from coordinator.keys import followers
+from tests.integration.client import report_threads
 from tests.support import conditions, direct_world, installation
 from tiercast import aio, errors, transport
 from tiercast.api import base, people, readers, secrets
@@ -86,11 +87,6 @@ def await_states(system, folder, *states):
     found = []
     conditions.until(check, lambda: f"the states are {states}, not {found}")
     return found
-
-
-def await_last_reports():
-    """Wait until the closed settings of this process have sent their last reports."""
-    conditions.until(lambda: not any(one.is_closed for one in reports._running_reporters()), "the reports are sent")
 
 
 def put_secret(system, name, value):
@@ -216,7 +212,7 @@ def test_no_call_waits_for_a_report(client, folder, monkeypatch):
         return readers.REPORT_S
 
     sent, gate = queue.SimpleQueue(), threading.Event()
-    monkeypatch.setattr(reports, "send_ack", hang)
+    report_threads.intercept(monkeypatch, hang)
     settings = client.settings(folder, Pool, allow_empty=True)
     first = sent.get(timeout=conditions.EFFECT_S)
     client.put(f"{folder}size", "2")
@@ -229,7 +225,7 @@ def test_no_call_waits_for_a_report(client, folder, monkeypatch):
 
 def test_a_program_reports_to_a_new_leader_without_waiting_for_its_period(system, client, folder, monkeypatch):
     send_ack = reports.send_ack
-    monkeypatch.setattr(reports, "send_ack", lambda api, ack: 3600 + send_ack(api, ack))
+    report_threads.intercept(monkeypatch, lambda api, ack: 3600 + send_ack(api, ack))
     client.put(f"{folder}size", "1")
     client.settings(folder, Pool)
     await_states(system, folder, "current")
@@ -247,7 +243,7 @@ def test_a_refused_report_is_not_repeated_and_causes_no_error(client, folder, mo
         raise tiercast.NotFoundError("a direct connection has no operation 'kv.ack'")
 
     sent = []
-    monkeypatch.setattr(reports, "send_ack", refuse)
+    report_threads.intercept(monkeypatch, refuse)
     monkeypatch.setattr(reports, "REFUSED_S", 3600)
     client.put(f"{folder}size", "0")
     with client.settings(folder, Pool) as settings:
@@ -596,7 +592,7 @@ def test_a_removed_secret_revokes_access_but_never_becomes_a_default_in_silence(
         for model in (Keys, dataclasses.make_dataclass("Plain", [("size", int), ("signing", str, "changeme")])):
             with pytest.raises(tiercast.InvalidSettingsError, match=f"{folder}signing"):
                 client.settings(folder, model, secrets=folder)
-        await_last_reports()
+        report_threads.await_last_reports()
         revoked = dataclasses.make_dataclass("Revoked", [("size", int), ("visitor", str | None, None)])
         with client.settings(folder, revoked, secrets=folder) as restarted:
             assert restarted.current == revoked(1)
