@@ -113,7 +113,7 @@ def flapping(system: outage_system.System, rng: random.Random) -> None:
         system.network.plug(name)
         time.sleep(rng.uniform(0.1, 1.0))
     system.network.unplug(name)
-    system.apply("flap")
+    conditions.until(lambda: _taken(system, "flap"), "a change is taken")  # with etcd, the lease may now last 40 s
     system.network.plug(name)
 
 
