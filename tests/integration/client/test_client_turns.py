@@ -38,6 +38,14 @@ def use(shop):
 use(tiercast.Client().settings(sys.argv[2], Shop, on_change=use).current)
 signal.pause()
 """
+COMMAND_LINE = """
+from tiercast.settings import reports
+from tiercast_cli import main
+
+reports.EXIT_S = 60
+main.main()
+"""
+"""The coordinator's clock stands still, so a process that ends without its last report would never fall silent."""
 
 
 @dataclasses.dataclass
@@ -289,7 +297,7 @@ def test_a_new_process_of_kv_exec_starts_with_the_previous_values_and_has_no_vet
             "TIERCAST_CA": str(system.ca),
             "TIERCAST_TOKEN": system.world.token.text,
         }
-        command = [sys.executable, "-c", "from tiercast_cli import main; main.main()", *words, "--", "sh", "-c", script]
+        command = [sys.executable, "-c", COMMAND_LINE, *words, "--", "sh", "-c", script]
         process = stack.enter_context(
             subprocess.Popen(command, env=os.environ | login, stdout=subprocess.PIPE, text=True)
         )
