@@ -24,6 +24,10 @@ class Pool:
     size: int = 5
 
 
+def is_idle(reporter):
+    return reporter._last_sent == reporter._get_status() and not (reporter._must_repeat or reporter._failures)
+
+
 def test_the_reporting_thread_sends_a_change_only_after_a_refusal(tmp_path, monkeypatch):
     def send(api, ack):
         pause_s = send_ack(api, ack)
@@ -48,6 +52,7 @@ def test_the_reporting_thread_sends_a_change_only_after_a_refusal(tmp_path, monk
     with direct_world.running(tmp_path) as system, contextlib.closing(system.client()) as client:
         reporter = client.settings("shop/", Pool, allow_empty=True)._process.get().reporter
         conditions.until(lambda: by_thread and reporter.watch and reporter.watch._stream)
+        conditions.until(lambda: is_idle(reporter), "the thread has sent its first reports")
         accepted = await_report(client.put("shop/size", "1"))
         monkeypatch.setattr(coordinator_readers, "_record", refuse_first)
         refused = await_report(client.put("shop/size", "2"))
