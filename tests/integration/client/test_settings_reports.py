@@ -162,6 +162,7 @@ def test_a_change_is_acknowledged_after_its_callback(system, client, folder):
 @pytest.fixture
 def sent(monkeypatch):
     """The reports of this process, in their order."""
+    report_threads.await_last_reports()
     acks, next_ack = [], reports.Reporter._next_ack
     monkeypatch.setattr(reports.Reporter, "_next_ack", lambda *a, **k: acks.append(ack := next_ack(*a, **k)) or ack)
     return acks

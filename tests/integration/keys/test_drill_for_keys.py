@@ -11,12 +11,16 @@ from tests.drill.keys import faults
 
 @pytest.mark.root
 @pytest.mark.programs
-@pytest.mark.timeout(7200)  # the drill shares two cores with all other system tests
 @pytest.mark.parametrize(
     ("options", "played"),
     [
-        pytest.param(["--short"], faults.FAULTS, id="short"),
-        pytest.param([], faults.FAULTS | faults.PROCEDURES, id="with procedures", marks=pytest.mark.extended),
+        pytest.param(["--short"], faults.FAULTS, id="short", marks=pytest.mark.timeout(3000)),
+        pytest.param(
+            [],
+            faults.FAULTS | faults.PROCEDURES,
+            id="with procedures",
+            marks=[pytest.mark.extended, pytest.mark.timeout(7200)],
+        ),
     ],
 )
 def test_keys_locks_and_watches_keep_their_guarantees_through_every_fault(tmp_path, pytestconfig, options, played):

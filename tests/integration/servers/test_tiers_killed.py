@@ -193,7 +193,7 @@ def test_a_failing_canary_is_reverted_without_an_operator(cluster: clusters.Clus
 @pytest.mark.system
 @pytest.mark.alone
 def test_without_a_confirmation_the_old_word_comes_back(cluster: clusters.Cluster) -> None:
-    """The time to confirm includes the turns of the replicas, which take up to 7 s to reach n2."""
+    """The time to confirm includes the turns of the replicas, which take about 5 s to reach n2."""
     old = cluster.word
     number = begun(cluster, "tried", "--confirm", "20s")
     (cluster.world.root / "tried.gate").touch()
