@@ -126,13 +126,19 @@ class ChangeSubmitter:
             self.undo += " --urgent"
         return self._send_with_retries(self._console.build_post(path, request), named)
 
+    def print_warnings(self, applied: base.Applied, page: str) -> None:
+        """Print the warnings that the user has not seen yet, and that the plan in `page` does not have either."""
+        seen = self._seen = f"{self._seen}\n{page}"
+        for warning in applied.warnings:
+            if (line := self._choice.without_needless_warnings(f"warning {warning}")) and line not in seen:
+                self._console.message(f"warning: {warning}")
+                self._seen += f"\n{line}"
+
     def follow(self, answer: api_client.Answer, applied: base.Applied) -> int:
         """Print the warnings and the plan of an accepted change, wait for it, and return the exit code."""
         needed = self._choice.without_needless_warnings
         page = needed(applied.plan_text) if self._choice.dry_run or self._choice.yes else ""
-        for warning in applied.warnings:
-            if (line := needed(f"warning {warning}")) and line not in f"{page}\n{self._seen}":
-                self._console.message(f"warning: {warning}")
+        self.print_warnings(applied, page)
         if page:
             plan_text.print_to_stderr(self._console, page, applied.left_out, self._full_diff_command(applied))
         if self._choice.dry_run:

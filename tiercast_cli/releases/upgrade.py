@@ -92,6 +92,7 @@ def _send_upgrade_request(
     if not (choice.yes or choice.dry_run):
         planned = sender.send(PATH, request | {"dry_run": True}, sources.DocumentRef()).as_(base.Applied)
         plan_text.print_to_stderr(console, planned.plan_text, planned.left_out, "")
+        sender.print_warnings(planned, planned.plan_text)
         early = planned.forecast and planned.forecast.early
         if early and not early.instead and as_scheduled:
             console.message(f"  hint: to follow the document's windows, run `tiercast upgrade {as_scheduled}`")

@@ -38,13 +38,7 @@ async def find_obstacles(
         *_unfinished_work_obstacles(ctx),
         *[one async for one in unreadable_data(ctx, protocol, commands.RELEASED)],
     ]
-    warnings = []
-    if secrets := await _list_folders_secrets(ctx):
-        warnings.append(
-            f"{request.release} ignores these secrets of folders: "
-            f"{wording.listing([key_secrets.to_secret_name(one) for one in secrets])}; give their readers `--secrets` "
-            "or `secrets=`, and remove the passwords from the files, or `kv apply` will store them as plain keys"
-        )
+    warnings = await warn_of_ignored_data(ctx, request.release, protocol)
     if revision := await _newest_uncompilable_revision(ctx, protocol):
         warnings.append(
             f"the release cannot compile the source of revision {revision}, and possibly of earlier ones; "
@@ -76,6 +70,20 @@ async def unreadable_data(ctx: context.RequestContext, protocol: int, store_leve
     if ctx.store.level > store_level:
         message = f"the store has feature level {ctx.store.level}, which the release cannot open"
         yield Obstacle("store_level", message, "restore a backup from before the upgrade")
+
+
+async def warn_of_ignored_data(ctx: context.RequestContext, version: str, protocol: int) -> list[str]:
+    """Return warnings about the data that a version with this protocol would ignore. They are not obstacles, because
+    a program's report does not show whether the program asks for its secrets by itself.
+    """
+    if protocol >= features.FOLDER_SECRETS.since or not (secrets := await _list_folders_secrets(ctx)):
+        return []
+    warning = (
+        f"{version} ignores these secrets of folders: "
+        f"{wording.listing([key_secrets.to_secret_name(one) for one in secrets])}; give their readers `--secrets` "
+        "or `secrets=`, and remove the passwords from the files, or `kv apply` will store them as plain keys"
+    )
+    return [warning]
 
 
 async def _list_folders_secrets(ctx: context.RequestContext) -> list[str]:

@@ -48,8 +48,9 @@ async def upgrade(ctx: context.RequestContext, caller: context.Caller, arguments
     )  # the base of the deltas, and the rollback path from the first upgrade
     base_revision, active = ctx.state.version.revision, await secret_pins.active_document(ctx)
     wanted = _desired_releases(ctx, arguments, release_labels.of_document(active.document), own)
+    warnings = []
     if wanted.current is not None:
-        await _check(ctx, wanted.current)
+        warnings = await _check(ctx, wanted.current)
         if arguments.refresh:
             wanted = wanted._replace(
                 refresh=release_labels.WorkerRefreshRequest(
@@ -68,12 +69,12 @@ async def upgrade(ctx: context.RequestContext, caller: context.Caller, arguments
     )
     applied = await submit.submit(ctx, caller, change)
     servers = _server_releases(ctx, version)
-    unmanaged = [server.server for server in servers if server.state == upgrades.UNMANAGED]
-    warning = (
-        f"these servers were not installed from a release, so they keep their version: {wording.listing(unmanaged)}; "
-        f"to convert them, {CONVERT}"
-    )
-    return msgspec.structs.replace(applied, warnings=(*applied.warnings, warning)) if unmanaged else applied
+    if unmanaged := [server.server for server in servers if server.state == upgrades.UNMANAGED]:
+        warnings.append(
+            "these servers were not installed from a release, so they keep their version: "
+            f"{wording.listing(unmanaged)}; to convert them, {CONVERT}"
+        )
+    return msgspec.structs.replace(applied, warnings=(*applied.warnings, *warnings))
 
 
 async def _request_worker_refresh(
@@ -139,8 +140,10 @@ async def _options(ctx: context.RequestContext, arguments: upgrades.Upgrade) -> 
     return msgspec.structs.replace(options, replace=options.replace or is_upgrading)
 
 
-async def _check(ctx: context.RequestContext, reference: Reference) -> None:
-    """Raise `RefusedError` unless the release can read the system's data, and runs on every managed server."""
+async def _check(ctx: context.RequestContext, reference: Reference) -> list[str]:
+    """Return warnings about the data that the release would ignore. Raises `RefusedError` unless the release can read
+    the system's data, and runs on every managed server.
+    """
     catalogue.from_context(ctx).find(reference.name)
     _, description = await releases.read_release_index(ctx, reference)
     if description.protocol < min(features.RELEASES):
@@ -161,6 +164,7 @@ async def _check(ctx: context.RequestContext, reference: Reference) -> None:
             hint=f"to convert the servers, {CONVERT}",
         )
     _check_platforms(description, servers)
+    return await downgrade.warn_of_ignored_data(ctx, description.version, description.protocol)
 
 
 def _check_platforms(description: release.Description, servers: list[upgrades.ServerRelease]) -> None:

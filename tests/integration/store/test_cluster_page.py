@@ -244,8 +244,9 @@ def _versions(machines):
     return {server["program"] for server in json.loads(machines.must(SPARE, "servers", "-o", "json").out)}
 
 
-def test_an_upgrade_and_its_rollback_do_not_disturb_a_client(archives):
+def test_an_upgrade_and_its_rollback_do_not_disturb_a_client(archives, tmp_path):
     old, new = archives
+    (env_file := tmp_path / ".env").write_text("DB_HOST=db\nDB_PASSWORD=Xk3vT9qLm2Rw\n")
     with empty_machines() as machines:
         _form_from_archive(machines, old)
         machines.meanings = {"tiercast-VERSION.tar.zst": f"{new} --stage-time 1s"}
@@ -253,9 +254,11 @@ def test_an_upgrade_and_its_rollback_do_not_disturb_a_client(archives):
             machines.type_block("tiercast upgrade tiercast-")
             assert _versions(machines) == {program.VERSION}
             machines.must(SPARE, "apply", "--remove-coordinators", "c2,c3", "--dry-run")
+            machines.must(SPARE, "kv", "apply", str(env_file), "shop/", "--secrets", "--yes")
             (checked,) = machines.type_block("check-downgrade")
             assert "tiercast upgrade rollback" in checked.out + checked.stderr
-            machines.type_block("tiercast upgrade rollback")
+            rolled_back, _status = machines.type_block("tiercast upgrade rollback")
+            assert "ignores these secrets of folders: shop/DB_PASSWORD" in rolled_back.stderr
             assert _versions(machines) == {releases.PREVIOUS.version}
         print(f"the longest pause was {client.pause_s:.1f} s")
 

@@ -164,11 +164,11 @@ async def test_a_release_that_cannot_run_the_system_is_refused(system, described
 
 
 @pytest.mark.parametrize(
-    ("entry", "protocol", "is_refused"),
-    [({}, 14, True), ({"environment": "DB_PASSWORD"}, 14, False), ({}, 15, False)],
+    ("entry", "protocol", "is_refused", "warns"),
+    [({}, 14, True, False), ({"environment": "DB_PASSWORD"}, 14, False, True), ({}, 15, False, False)],
 )
-async def test_a_rollback_is_refused_if_a_role_would_lose_its_password(
-    system, monkeypatch, entry, protocol, is_refused
+async def test_a_rollback_is_refused_if_a_role_would_lose_its_password_and_warns_about_other_readers(
+    system, monkeypatch, entry, protocol, is_refused, warns
 ):
     for version, described in (("1.0", {"protocol": protocol}), ("2.0", {})):
         await system.upload(version, **described)
@@ -187,6 +187,7 @@ async def test_a_rollback_is_refused_if_a_role_would_lose_its_password(
     code, response = await system.upgrade(rollback=True)
     assert (code, system.release) == (("refused", "2.0") if is_refused else ("", "1.0"))
     assert ("without the secrets of their settings: till" in str(response)) is is_refused
+    assert ("1.0 ignores these secrets of folders: shop/DB_PASSWORD" in str(response)) is warns
 
 
 async def test_a_server_that_restarts_its_agent_for_an_upgrade_is_not_lost_immediately(system):

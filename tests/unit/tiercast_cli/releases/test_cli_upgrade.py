@@ -1,5 +1,6 @@
 """The messages of `tiercast upgrade` and `tiercast token create --install`."""
 
+import msgspec
 import pytest
 
 from tests.support import terminal
@@ -25,6 +26,14 @@ def test_status_only_counts_the_servers_that_have_not_joined(cli):
 
 def test_a_rollback_names_the_version_to_which_it_returns(cli):
     assert "from Tiercast 0.4.1 to 0.4.0" in cli.run("upgrade", "rollback", "--dry-run").stderr
+
+
+@pytest.mark.parametrize(("options", "typed"), [((), "n\n"), ((), "y\n"), (("--yes",), ""), (("--dry-run",), "")])
+def test_a_rollback_prints_a_warning_once_even_if_the_user_then_declines(cli, options, typed):
+    answers = cli.system.answers
+    answers[base.Verb.UPGRADE] = msgspec.structs.replace(answers[base.Verb.UPGRADE], warnings=("0.4.0 ignores a",))
+    done = cli.run("upgrade", "rollback", *options, typed=typed)
+    assert (done.exit, done.stderr.count("warning: 0.4.0 ignores a\n")) == (0, 1)
 
 
 def test_a_misspelt_subcommand_is_not_taken_for_an_archive(cli):
