@@ -5,7 +5,6 @@ Playwright only drives its own build of Firefox, so this suite uses the WebDrive
 
 import pathlib
 import shutil
-import socket
 import subprocess
 from typing import Any
 
@@ -13,6 +12,7 @@ import aiohttp
 import anyio
 from aiohttp import test_utils
 
+from bench import ports
 from coordinator.api.http import server
 from tests.soak import rounds
 from tests.support import simulated_chain
@@ -101,8 +101,7 @@ async def _run(driver_port: int) -> list[str]:
 def play(seed: int, base: pathlib.Path) -> rounds.Round:
     if not shutil.which("geckodriver"):
         return rounds.Round(seed, 0.0, {}, ("geckodriver is not in PATH",))
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        port = probe.getsockname()[1]
+    port = ports.free()
     command = ["geckodriver", "--port", str(port), "--profile-root", str(base)]
     with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as driver:
         try:

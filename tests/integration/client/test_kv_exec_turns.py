@@ -6,12 +6,12 @@ import itertools
 import os
 import shlex
 import signal
-import socket
 import subprocess
 import sys
 
 import pytest
 
+from bench import ports
 from coordinator.keys import followers
 from tests.support import conditions, direct_world, terminal
 from tiercast.api import base, readers, secrets
@@ -220,8 +220,7 @@ def probe(port):
 
 @pytest.mark.parametrize("delay", ["0.2s", "1h"])
 def test_sigterm_fails_the_probe_and_reaches_the_program_only_after_the_stop_delay(service, delay):
-    with socket.create_server(("", 0)) as unused:
-        port = unused.getsockname()[1]
+    port = ports.free("")
     service.start("a", "--ready-port", str(port), "--stop-delay", delay)
     conditions.until(lambda: probe(port) == 200)
     (process := service.processes["a"]).terminate()

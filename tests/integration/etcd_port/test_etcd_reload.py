@@ -61,7 +61,7 @@ async def test_the_etcd_port_opens_moves_and_closes_without_a_restart(server, ki
 
 @ROLES
 async def test_a_role_is_degraded_until_its_new_etcd_port_is_free_or_withdrawn(server, kind, params):
-    with socket.create_server((core_roles.C1, 0)) as other:
+    with socket.create_server((core_roles.C1, ports.free(core_roles.C1))) as other:
         port = other.getsockname()[1]
         async with server.running("role", kind(), params(port=ports.free())) as instance:
             await change(instance, etcd_port=port)
@@ -125,7 +125,7 @@ async def test_a_change_does_not_wait_for_a_campaign(server):
 async def test_the_plain_port_opens_and_closes_in_place_and_does_not_hold_up_the_other(server):
     own, port = ports.several(2)
     async with server.running("mic1", mic.MicRole(), core_params.MicParams(port=own, etcd_port=port)) as instance:
-        with socket.create_server((core_roles.C1, 0)) as other:
+        with socket.create_server((core_roles.C1, ports.free(core_roles.C1))) as other:
             plain = other.getsockname()[1]
             await change(instance, etcd_plain_port=plain)
             await reaches(instance, "degraded", "port_taken")

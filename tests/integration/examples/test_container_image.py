@@ -10,12 +10,12 @@ import os
 import pathlib
 import re
 import shutil
-import socket
 import subprocess
 
 import pytest
 
 import tiercast.testing
+from bench import ports
 from bench.demo import cleanup
 from tests.released import releases
 from tests.support import containers, installation, release_builds, server_image, used_checkout
@@ -105,11 +105,6 @@ def import_application(podman, kind):
     podman.import_image(root, kind, variables, is_bare=True)
 
 
-def find_free_ports():
-    with socket.create_server(("", 0)) as first, socket.create_server(("", 0)) as second:
-        return first.getsockname()[1], second.getsockname()[1]
-
-
 def fetch(port):
     """Return the status and the text of the page, or None if there is no response."""
     with (
@@ -124,7 +119,7 @@ def fetch(port):
 @pytest.mark.parametrize("kind", ["empty", "foreign", "glibc"])
 def test_the_copy_gives_a_program_its_settings_in_any_image(podman, copy, kind):
     import_application(podman, kind)
-    port, ready_port = find_free_ports()
+    port, ready_port = ports.several(2, "")
     serve = f'echo "$SHOP_COLOUR$LD_LIBRARY_PATH" >/dev/shm/index.html; exec /busybox httpd -f -p {port} -h /dev/shm'
     checks = (f"--ready=http://localhost:{port}/", f"--ready-port={ready_port}", "--stop-delay=0.1s")
     command = ("kv", "exec", "shop/", "--restart", *checks, f"--metrics=http://localhost:{port}/", "--cache=/dev/shm/c")

@@ -5,12 +5,12 @@ import contextlib
 import json
 import pathlib
 import re
-import socket
 import subprocess
 import sys
 
 import pytest
 
+from bench import ports
 from tests.support import conditions
 from tiercast import testing
 
@@ -54,9 +54,7 @@ def test_failing_requests_take_a_change_back_and_unknown_metrics_are_named(tmp_p
     with testing.server() as client, contextlib.ExitStack() as stack:
         for name in names:
             client.put(f"{name}/rule", "good")
-            with socket.create_server(("127.0.0.1", 0)) as unused:
-                commands = list_commands(name, unused.getsockname()[1])
-            for command in commands:
+            for command in list_commands(name, ports.free()):
                 stack.callback(stack.enter_context(subprocess.Popen(command, stdin=subprocess.DEVNULL)).terminate)
         with concurrent.futures.ThreadPoolExecutor(len(names)) as pool:
             results = dict(zip(names, pool.map(change, names), strict=True))

@@ -156,8 +156,8 @@ def test_what_cannot_run_here_is_refused_before_anything_is_touched(
 
 @asynchronous
 async def test_a_taken_port_is_refused_and_tried_again_until_it_is_free(tmp_path: pathlib.Path) -> None:
-    with socket.create_server(("127.0.0.1", 0)) as taken:
-        port = taken.getsockname()[1]
+    port = ports.free()
+    with socket.create_server(("127.0.0.1", port)) as taken:
         node = nodes.Node(tmp_path)
         async with node.life():
             node.take(service(port, "one"), ("g1", "greeter", {"port": port}))

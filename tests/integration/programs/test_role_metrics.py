@@ -1,7 +1,6 @@
 """A role with `metrics` restarts a real program to compare its settings. The server agent is a fake."""
 
 import collections
-import socket
 import sys
 
 import anyio
@@ -45,8 +44,7 @@ def test_a_role_rejects_failing_settings_until_its_metrics_are_removed(tmp_path,
     monkeypatch.setattr(settings_feed, "Feed", lambda *_: feed)
     monkeypatch.setattr(experiment, "SHORT_PAUSE_S", 0.1)
     monkeypatch.setattr(experiment, "SHORTEST_RUN_S", 3.0)
-    with socket.create_server(("127.0.0.1", 0)) as unused:
-        port = unused.getsockname()[1]
+    port = ports.free()
     plain = {
         "command": [sys.executable, "-S", SERVICE, "till", str(port)],
         "ready": {"tcp": port, "address": "127.0.0.1"},

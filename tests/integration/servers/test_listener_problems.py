@@ -43,8 +43,8 @@ async def coordinator_of(server, etcd_port):
 
 
 async def test_a_coordinator_is_degraded_until_its_etcd_port_is_free(tmp_path):
-    with socket.create_server((core_roles.C1, 0)) as other:
-        port = other.getsockname()[1]
+    port = ports.free(core_roles.C1)
+    with socket.create_server((core_roles.C1, port)) as other:
         async with core_roles.first_server(tmp_path) as (server, _), coordinator_of(server, port) as instance:
             assert state(instance) == ("degraded", "port_taken")
             assert str(port) in instance.report().detail

@@ -11,6 +11,7 @@ import anyio.abc
 import anyio.lowlevel
 import pytest
 
+from bench import ports
 from nodeagent import testing
 from tiercast_core import effects, names, role
 
@@ -66,11 +67,6 @@ def node(tmp_path: pathlib.Path) -> Iterator[testing.Node]:
         yield made
 
 
-def free() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as found:
-        return int(found.getsockname()[1])
-
-
 def test_refusals_and_faults_are_distinguished_and_leave_what_ran(node: testing.Node) -> None:
     with pytest.raises(role.RoleRefusedError, match="not here"):
         node.start({"word": "refuse"})
@@ -93,14 +89,14 @@ def test_what_is_left_after_a_stop_is_named_and_ended(node: testing.Node) -> Non
     node.start({"word": "leave a program"})
     with pytest.raises(AssertionError, match="1 processes running"):
         node.stop()
-    node.start({"port": free(), "word": "keep the port"})
+    node.start({"port": ports.free(), "word": "keep the port"})
     with pytest.raises(AssertionError, match="still open"):
         node.stop()
     Liar.kept.pop().close()
 
 
 def test_a_port_that_does_not_answer_is_named(tmp_path: pathlib.Path) -> None:
-    unused = free()
+    unused = ports.free()
     liar = kind(ports=lambda _params: (unused,))
     with testing.Node(liar, tmp_path) as node, pytest.raises(AssertionError, match=f"lists {unused}"):
         node.start({})

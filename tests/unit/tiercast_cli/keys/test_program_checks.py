@@ -4,14 +4,14 @@ import socket
 
 import pytest
 
+from bench import ports
 from tiercast import errors
 from tiercast_cli.keys.settings import program_checks, ready_port
 
 
 @pytest.fixture
 def port():
-    with socket.create_server(("", 0)) as unused:
-        return unused.getsockname()[1]
+    return ports.free("")
 
 
 def run(text):
