@@ -19,7 +19,8 @@ from tests.drill.keys import faults
             [],
             faults.FAULTS | faults.PROCEDURES,
             id="with procedures",
-            marks=[pytest.mark.extended, pytest.mark.timeout(7200)],
+            # Its programs never pause, so they would take the CPU time of the other tests.
+            marks=[pytest.mark.extended, pytest.mark.alone, pytest.mark.timeout(7200)],
         ),
     ],
 )
