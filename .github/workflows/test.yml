@@ -30,7 +30,7 @@ jobs:
   # These tests need the packages of Debian 12, and root for namespaces and loop devices.
   system:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 150  # in the second tier, the full drill for keys runs after the other tests
     strategy:
       fail-fast: false
       matrix:
