@@ -140,7 +140,9 @@ async def _write_unless_used(api: transport.Transport, send: _Send) -> _Committe
         try:
             return (await send(True)).as_(_Committed)
         except errors.TiercastError as error:  # a web role rejects the field with another code than a coordinator
-            if unsupported.parse_error_detail(error.message) != _LACKS_CONDITION:
+            # If the coordinator has gone back to the previous version, the rejection may follow a lost response.
+            rejection = error.__cause__ if isinstance(error, errors.UnknownOutcomeError) else error
+            if unsupported.parse_error_detail(str(rejection)) != _LACKS_CONDITION:
                 raise
         if channel is not None:
             channel.is_old_until = time.monotonic() + OLD_COORDINATOR_S

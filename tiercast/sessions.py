@@ -6,7 +6,7 @@ call before it. A session therefore continues only if no copy of its last reques
 
 import secrets
 from types import TracebackType
-from typing import Self
+from typing import NamedTuple, Self
 
 from tiercast import errors
 from tiercast.connection.portable import ownership
@@ -24,10 +24,18 @@ _idle = ownership.PerProcess[list[tuple[str, int]]](list)
 """The ID and the last number of each session that has no call in progress. Threads only pop and append."""
 
 
+class LostAttempt(NamedTuple):
+    """An attempt that may have made its change."""
+
+    error: errors.UnknownOutcomeError
+    repeatable_until: float
+    """The time of `time.monotonic` after which the coordinator may have forgotten the idempotency key."""
+
+
 class Call:
     """One change, as a context manager. Every attempt to send the change must carry the idempotency key `key`."""
 
-    __slots__ = ("_idle", "_number", "_session", "key")
+    __slots__ = ("_idle", "_number", "_session", "key", "lost")
 
     def __init__(self) -> None:
         self._idle = _idle.get()  # a child that is forked during the call never reads this list
@@ -37,6 +45,8 @@ class Call:
             self._session, last = secrets.token_hex(16), 0
         self._number = last + 1
         self.key = f"session:{self._session}:{self._number}"
+        self.lost: LostAttempt | None = None
+        """Applies to every later request of the call, because they are all forms of the same change."""
 
     def mark_repeated(self) -> None:
         """Note that the request is sent again. The session ends with this call, whose record stays until it expires."""

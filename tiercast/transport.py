@@ -69,6 +69,15 @@ def to_typed_error(error: errors.TiercastError) -> errors.TiercastError:
     return _CLASSES.get(error.problem.code, fallback)(error.message, hint=error.hint)
 
 
+def _to_attempt_error(cause: errors.TiercastError, to_ask: _ToAsk) -> errors.TiercastError:
+    """Like `to_typed_error`, but a write that the coordinator has not answered has an unknown outcome."""
+    error = to_typed_error(cause)
+    if api_client.code_of(cause) in _UNANSWERED and to_ask().method != "GET":
+        error = errors.UnknownOutcomeError(f"{error.message}; the change may or may not have been made")
+        error.__cause__ = cause
+    return error
+
+
 def _reject_cached(answer: api_client.Answer) -> api_client.Answer:
     """Return the response if it comes from the coordinator. If it comes from the web role's cache, raise
     `NoCoordinatorError`, because a program would mistake cached data for the current state.
@@ -211,7 +220,7 @@ class Transport:
         retries run out.
 
         If an earlier attempt may have taken effect, the method raises `UnknownOutcomeError` instead of the last
-        attempt's error.
+        attempt's error, which becomes its cause. That includes the attempts of earlier requests of `call`.
         """
         request = None if self.channel is None else direct_requests.translate(ask)
         return await self.send_either(request, lambda: ask, call, ask.timeout_s)
@@ -229,24 +238,25 @@ class Transport:
         timeout_s = min(timeout_s, self._response_s)
         sent = time.monotonic()
         deadline = sent + min(self._retry_s, runtimes.time_left_s(self.runtime) - PAUSE_S)
-        unknown_outcome: errors.TiercastError | None = None
+        lost = None if call is None else call.lost
         while True:
             try:
                 answer = await self._attempt_either_path(request, to_ask, timeout_s, call)
             except errors.TiercastError as cause:
-                error, is_unanswered = to_typed_error(cause), api_client.code_of(cause) in _UNANSWERED
-                original = cause
+                error = _to_attempt_error(cause, to_ask)
             else:
                 if answer.is_repeated and call is not None:
                     call.mark_repeated()
                 return answer
-            if is_unanswered and to_ask().method != "GET":
-                error = errors.UnknownOutcomeError(f"{error.message}; the change may or may not have been made")
-                error.__cause__ = original
             if isinstance(error, errors.UnknownOutcomeError):
-                unknown_outcome, deadline = error, min(deadline, sent + REPEATABLE_S)
+                lost = sessions.LostAttempt(error, lost.repeatable_until if lost else sent + REPEATABLE_S)
+                if call is not None:
+                    call.lost = lost
+            deadline = min(deadline, lost.repeatable_until) if lost else deadline
             if not is_temporary(error) or time.monotonic() + PAUSE_S > deadline:
-                raise unknown_outcome or error
+                if lost is None or lost.error is error:
+                    raise error
+                raise lost.error from error
             if call is not None:
                 call.mark_repeated()
             await self.pause()

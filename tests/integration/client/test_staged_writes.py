@@ -5,6 +5,8 @@ import concurrent.futures
 import dataclasses
 import itertools
 import threading
+import time
+import types
 
 import msgspec
 import pytest
@@ -13,7 +15,7 @@ import tiercast.aio
 from coordinator.keys import followers
 from coordinator.mic import dispatch
 from tests.support import conditions, direct_world
-from tiercast import operations
+from tiercast import operations, transport
 from tiercast.api import base, kv, readers, staged_changes
 from tiercast.common import key_types
 from tiercast.connection import key_requests
@@ -318,3 +320,81 @@ def test_a_coordinator_of_the_previous_release_writes_at_once(folder, monkeypatc
         folder.system.client(path=path).put(folder.key("mode"), "wrong")
         folder.system.client(path=path).delete(folder.key("tills"))
         assert (folder.get("mode"), folder.get("tills"), folder.change) == ("wrong", None, None)
+
+
+def lose_first_attempt(monkeypatch, reject, *, arrives=True):
+    """Lose the response to the next write, and fail later attempts with the error that `reject` returns, if any."""
+
+    async def attempt(api, request, to_ask, *others):
+        if not (ask := to_ask()).path.endswith(("/kv/put", "/kv/delete", "/kv/staged")):
+            return await original(api, request, to_ask, *others)
+        attempts.append(ask)
+        if len(attempts) == 1:
+            if arrives:
+                await original(api, request, to_ask, *others)
+            raise tiercast.UnknownOutcomeError("the coordinator has stopped")
+        if error := reject(ask):
+            raise error
+        return await original(api, request, to_ask, *others)
+
+    original, attempts = transport.Transport._attempt_either_path, []
+    monkeypatch.setattr(transport.Transport, "_attempt_either_path", attempt)
+    return attempts
+
+
+def reject_condition(ask):
+    return b"unless_used" in ask.body and tiercast.UsageError("Object contains unknown field `unless_used`")
+
+
+@PATHS
+@pytest.mark.parametrize("arrives", [True, False])
+def test_a_put_is_made_once_if_the_coordinator_goes_back_before_it_responds(folder, monkeypatch, path, arrives):
+    client = folder.system.client(path=path)
+    lose_first_attempt(monkeypatch, reject_condition, arrives=arrives)
+    revision = client.put(folder.key("mode"), "new")
+    item = client.get(folder.key("mode"))
+    assert (item.text, item.version, item.mod_revision) == ("new", 2, revision)
+
+
+@PATHS
+def test_a_deletion_is_made_once_if_the_coordinator_goes_back_before_it_responds(folder, monkeypatch, path):
+    def write_and_reject(ask):
+        if error := reject_condition(ask):
+            folder.system.request(V.KV_PUT, kv.Put(key=folder.key("mode"), value="later"))
+        return error
+
+    client = folder.system.client(path=path)
+    lose_first_attempt(monkeypatch, write_and_reject)
+    revision = client.delete(folder.key("mode"))
+    item = client.get(folder.key("mode"))
+    assert (item.text, item.version) == ("later", 1)
+    assert revision < item.mod_revision
+
+
+def test_the_outcome_stays_unknown_if_the_put_without_the_condition_is_rejected(folder, monkeypatch):
+    attempts = lose_first_attempt(monkeypatch, lambda ask: reject_condition(ask) or tiercast.NotAllowedError("no"))
+    with pytest.raises(tiercast.UnknownOutcomeError):
+        folder.client.put(folder.key("mode"), "new")
+    assert (len(attempts), folder.get("mode")) == (3, "new")
+
+
+def test_the_outcome_stays_unknown_if_a_declined_put_cannot_be_submitted_as_a_change(folder, monkeypatch):
+    attempts = lose_first_attempt(monkeypatch, lambda ask: "/staged" in ask.path and tiercast.NotAllowedError("no"))
+    with folder.follow(), pytest.raises(tiercast.UnknownOutcomeError):
+        folder.client.put(folder.key("mode"), "new")
+    assert attempts[-1].path.endswith("/staged")
+
+
+def test_a_put_without_the_condition_is_not_repeated_once_the_record_may_have_expired(folder, monkeypatch):
+    def reject(ask):
+        if error := reject_condition(ask):
+            monkeypatch.setattr(transport, "time", types.SimpleNamespace(monotonic=later))
+        return error or tiercast.NoCoordinatorError("failover")
+
+    def later():
+        return time.monotonic() + transport.REPEATABLE_S
+
+    attempts = lose_first_attempt(monkeypatch, reject)
+    with pytest.raises(tiercast.UnknownOutcomeError):
+        folder.client.put(folder.key("mode"), "new")
+    assert len(attempts) == 3
