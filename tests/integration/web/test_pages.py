@@ -278,7 +278,9 @@ async def test_the_matching_jobs_run_on_many_servers_and_are_queued_for_an_offli
         f"backup-b{n}": jobs.JobRow(f"backup-b{n}", f"b{n}-a", f"b{n}", "@daily", online=n != 7, next_run=1.0)
         for n in range(120)
     }
-    mic.answers[base.Verb.JOBS] = jobs.JobsView((jobs.JobRow("restore", "b1-a", "b1"), *rows.values()))
+
+    def list_jobs():
+        mic.answers[base.Verb.JOBS] = jobs.JobsView((jobs.JobRow("restore", "b1-a", "b1"), *rows.values()))
 
     def run(role, state, output=""):
         return jobs.RunView(role, rows[role].server, rows[role].site, "0" * 16, state, output=output)
@@ -287,6 +289,10 @@ async def test_the_matching_jobs_run_on_many_servers_and_are_queued_for_an_offli
         if verb == base.Verb.JOB_START:
             requests.append(request := msgspec.convert(mic.wanted(data), jobs.StartRuns))
             runs = [run(role, "running" if rows[role].online else jobs.QUEUED) for role in request.roles]
+            for queued in (one for one in runs if one.state == jobs.QUEUED):
+                entry = jobs.QueuedRun(queued.id, "ada", 4e9)
+                rows[queued.role] = msgspec.structs.replace(rows[queued.role], queued_until=4e9, queued=(entry,))
+            list_jobs()
         elif verb == base.Verb.JOB_RESULTS:
             roles = msgspec.convert(mic.wanted(data), jobs.ReadRuns).runs
             runs = [run(role, "failed" if role == "backup-b119" else "succeeded", HOSTILE) for role in roles]
@@ -294,6 +300,7 @@ async def test_the_matching_jobs_run_on_many_servers_and_are_queued_for_an_offli
             return await before(verb, data)
         return "", msgspec.json.encode(jobs.RunsView(tuple(runs)))
 
+    list_jobs()
     mic.ask = ask
     async with chromium.opened(mic) as person:
         page = person.page
@@ -305,6 +312,7 @@ async def test_the_matching_jobs_run_on_many_servers_and_are_queued_for_an_offli
         await expect(page.locator("dialog")).to_contain_text("backup on 120 servers. 1 job cannot start now")
         await page.locator("dialog input").fill("120")
         await page.keyboard.press("Enter")
+        await expect(page.get_by_label("Cancel the queued runs of backup-b7")).to_be_visible()  # the list has reloaded
         await expect(page.locator("header", has_text="Runs")).to_contain_text(
             re.compile(r"118 succeeded.*1 queued.*1 failed")
         )
