@@ -1,7 +1,7 @@
 """Defines `tiercast run`, which starts jobs on many servers and prints the output and result of each run.
 
-If a server does not respond to the request to start a job, the request is never repeated, and the job's result is
-reported as unknown.
+The coordinator repeats a lost request to start a job. If the server still does not respond, the command does not ask
+again, and reports the job's result as unknown.
 """
 
 import collections

@@ -11,6 +11,8 @@ import collections
 import hashlib
 from collections.abc import Iterable, Mapping, Sequence
 
+import anyio
+
 from coordinator.programs import role_lookup
 from coordinator.programs.jobs import run_queue, servers
 from coordinator.request import context, server_requests
@@ -22,6 +24,7 @@ from tiercast_core.propagation import operations
 from tiercast_core.propagation.parent import requests
 
 WITHIN_S = 15.0  # a request to the coordinator times out after 30 s
+REPEAT_S = 0.25
 WAIT_S = 2.0
 WAITING_PER_SITE = 16  # if a site has more jobs, their requests take turns, and each waits for a shorter time
 QUEUED_MAX = 1_000  # requests, each for at most `jobs.BATCH` jobs
@@ -50,7 +53,7 @@ async def start(ctx: context.RequestContext, caller: context.Caller, request: jo
     key = caller.request or ctx.deps.random.token(16)
     run = hashlib.sha256(f"{caller.name}\0{key}".encode()).hexdigest()[:16]
     await _audit_run_request(ctx, caller, run, selected, request)
-    failures = await servers.start(ctx, selected, run, request.parameters, WITHIN_S)
+    failures = await _start_until_confirmed(ctx, selected, run, request.parameters)
     states = {job.role: _start_result_state(failure) for job, failure in failures.items()}
     if request.when_back_s:
         missed = [job for job, failure in failures.items() if failure is not None and failure.is_temporary]
@@ -59,6 +62,25 @@ async def start(ctx: context.RequestContext, caller: context.Caller, request: jo
     return jobs.RunsView(
         tuple(jobs.RunView(job.role, job.server, job.site, run, *states[job.role]) for job in selected)
     )
+
+
+async def _start_until_confirmed(
+    ctx: context.RequestContext, selected: Sequence[servers.Job], run: str, parameters: Mapping[str, str]
+) -> dict[servers.Job, server_requests.Failure | None]:
+    """Start the run on each server, and repeat the requests that were lost, as happens when a server moves to its
+    site's relay. A repetition that fails does not replace the first failure, because the lost request may have
+    started the run.
+    """
+    until = anyio.current_time() + WITHIN_S
+    failures = await servers.start(ctx, selected, run, parameters, WITHIN_S)
+    while lost := [job for job, failure in failures.items() if failure is not None and failure.may_have_executed]:
+        remaining_s = until - anyio.current_time() - REPEAT_S
+        if remaining_s <= 0:
+            break
+        await anyio.sleep(REPEAT_S)
+        repeated = await servers.start(ctx, lost, run, parameters, remaining_s)
+        failures |= {job: None for job in lost if repeated[job] is None}
+    return failures
 
 
 def _check_parameters(ctx: context.RequestContext, job: servers.Job, values: Mapping[str, str]) -> None:

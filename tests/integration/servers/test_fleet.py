@@ -46,6 +46,10 @@ class Fleet:
     def jobs(self):
         return {job["server"]: job for job in json.loads(self.run("jobs -o json").out)["jobs"]}
 
+    def is_reached_through_its_relay(self, server):
+        status = json.loads(self.on(server, "status -o json").out)
+        return status["parent"].startswith(f"{server} ") and self.world.run("logs", f"check-{server}").code == 0
+
     def document(self, word, **at_s4):
         roles = {
             "mic1": {"type": "mic"},
@@ -97,6 +101,9 @@ def fleet():
         two_site_cluster.until(
             lambda: world.run("roles", "--type", "job").out.count(" ready ") == 2, "the jobs are ready"
         )
+        # A server is out of reach for a moment when it moves from the coordinator to its own relay.
+        for name in ("s1", "s2"):
+            two_site_cluster.until(lambda name=name: fleet.is_reached_through_its_relay(name), f"{name} has moved")
         yield fleet
         memory_directory.remove_all(world.directory("s4"))
 

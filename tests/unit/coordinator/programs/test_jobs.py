@@ -1,12 +1,15 @@
 """The coordinator's part of jobs, and accounts that are limited to sites."""
 
+import anyio
 import msgspec
 import pytest
 
-from coordinator.programs.jobs import receipts
+from coordinator.programs.jobs import receipts, runs
 from coordinator.request import permissions
 from tests.unit.coordinator.programs.job_world import System
 from tiercast.api import base, job_messages, jobs, people, programs, routes
+from tiercast_core.propagation import operations
+from tiercast_core.propagation.parent import requests
 
 pytestmark = pytest.mark.anyio
 Verb = base.Verb
@@ -146,6 +149,47 @@ async def test_a_repeated_request_names_the_same_run_and_only_jobs_can_be_run():
     assert first.run == again.run != other.run
     assert await system.ask(Verb.JOB_START, jobs.StartRuns(roles=("backup-n1", "mic1"))) == "refused"
     assert len(system.orders()) == 3
+
+
+async def start_with_answers(system, monkeypatch, *codes):
+    """Start a run whose requests get these answers in turn, and return its state. The last answer is repeated."""
+    monkeypatch.setattr(runs, "REPEAT_S", 0.001)
+    codes, answer = list(codes), system.tree._answer
+
+    def answer_in_turn(link, ask):
+        if ask.verb == operations.JOB_START.name:
+            system.tree.answers[ask.verb] = (codes.pop(0) if len(codes) > 1 else codes[0], b"")
+        answer(link, ask)
+
+    monkeypatch.setattr(system.tree, "_answer", answer_in_turn)
+    with anyio.fail_after(60):
+        return (await system.ask(Verb.JOB_START, jobs.StartRuns(roles=("backup-n1",))))["runs"][0]["state"]
+
+
+@pytest.mark.parametrize("meanwhile", [(), (requests.UNREACHABLE,) * 3, (requests.LOST, job_messages.NOT_READY)])
+async def test_a_lost_start_is_repeated_with_the_same_run_until_the_server_confirms_it(monkeypatch, meanwhile):
+    system = await System().begin()
+    system.connect()
+    assert await start_with_answers(system, monkeypatch, requests.LOST, *meanwhile, "") == "waiting"
+    orders = system.orders()
+    assert len(orders) == len({order.number for order in orders}) == len(meanwhile) + 2
+    assert len({order.run for order in orders}) == 1
+
+
+@pytest.mark.parametrize("afterwards", [requests.UNREACHABLE, job_messages.NOT_READY])
+async def test_a_lost_start_that_is_never_confirmed_stays_unknown(monkeypatch, afterwards):
+    system = await System().begin()
+    system.connect()
+    monkeypatch.setattr(runs, "WITHIN_S", 0.2)
+    assert await start_with_answers(system, monkeypatch, requests.LOST, afterwards) == "unknown"
+
+
+@pytest.mark.parametrize(("code", "state"), [(requests.UNREACHABLE, "offline"), (job_messages.NOT_READY, "rejected")])
+async def test_a_start_that_certainly_failed_is_not_repeated(monkeypatch, code, state):
+    system = await System().begin()
+    system.connect()
+    assert await start_with_answers(system, monkeypatch, code, "") == state
+    assert len(system.orders()) == 1
 
 
 @pytest.mark.parametrize("limit", [people.SiteLimit(site="nor*"), people.SiteLimit(label="region=north")])
