@@ -9,6 +9,7 @@ call is being cancelled.
 
 import asyncio  # noqa: TID251 the sockets of hop, api and store are asyncio's
 import fcntl
+import os
 import socket
 import struct
 import termios
@@ -46,7 +47,7 @@ async def _connect_first(addresses: Sequence[tuple[Any, ...]], local_address: st
             connection.setblocking(False)
             if local_address is not None:
                 connection.bind((local_address, 0))
-            await asyncio.get_running_loop().sock_connect(connection, address)
+            await _connect_socket(connection, address)
         except OSError as error:
             connection.close()
             problem = error
@@ -56,6 +57,23 @@ async def _connect_first(addresses: Sequence[tuple[Any, ...]], local_address: st
         else:
             return connection
     raise problem
+
+
+async def _connect_socket(connection: socket.socket, address: tuple[Any, ...]) -> None:
+    """Connect a non-blocking socket to a resolved address. uvloop's `sock_connect` would resolve the address again in
+    its thread pool, and would wait there behind the lookups that hang during an outage of DNS.
+    """
+    try:
+        connection.connect(address)
+    except BlockingIOError:
+        loop, ready = asyncio.get_running_loop(), asyncio.Event()
+        loop.add_writer(connection.fileno(), ready.set)
+        try:
+            await ready.wait()
+        finally:
+            loop.remove_writer(connection.fileno())
+        if code := connection.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
+            raise OSError(code, os.strerror(code)) from None
 
 
 async def peek(connected: socket.socket, size: int) -> bytes:

@@ -8,6 +8,7 @@ import socket
 import anyio
 import anyio.lowlevel
 import pytest
+import uvloop
 
 from tiercast_core.support import tcp
 
@@ -19,16 +20,15 @@ class Lossy:
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, lost: int) -> None:
         self.tried = 0
-        loop_type = type(asyncio.get_running_loop())
-        usual = loop_type.sock_connect
+        usual = tcp._connect_socket
 
-        async def connect(loop: object, made: socket.socket, address: object) -> None:
+        async def connect(made: socket.socket, address: object) -> None:
             self.tried += 1
             if self.tried <= lost:
                 await anyio.sleep_forever()
-            await usual(loop, made, address)
+            await usual(made, address)
 
-        monkeypatch.setattr(loop_type, "sock_connect", connect)
+        monkeypatch.setattr(tcp, "_connect_socket", connect)
 
 
 @contextlib.contextmanager
@@ -53,6 +53,26 @@ async def test_a_refused_connection_is_an_error_at_once() -> None:
         pass
     with pytest.raises(ConnectionRefusedError):
         await tcp.connect("127.0.0.1", port)
+
+
+class LoopDuringDnsOutage(uvloop.Loop):
+    """uvloop answers at once only for an address with a socket type. Every other lookup waits for a thread."""
+
+    async def getaddrinfo(self, host, port, **options):
+        assert options.get("type"), "this lookup would wait for a thread"
+        return await super().getaddrinfo(host, port, **options)
+
+
+@pytest.mark.parametrize("loop", [asyncio.new_event_loop, LoopDuringDnsOutage])
+def test_an_address_is_connected_or_refused_without_a_lookup(loop):
+    with asyncio.Runner(loop_factory=loop) as runner, socket.socket() as listener:
+        listener.bind(("127.0.0.1", 0))
+        address = listener.getsockname()
+        with pytest.raises(ConnectionRefusedError):
+            runner.run(tcp.connect(*address))
+        listener.listen()
+        with runner.run(tcp.connect(*address, "127.0.0.2")) as connected:
+            assert (connected.getsockname()[0], connected.getpeername()) == ("127.0.0.2", address)
 
 
 async def test_a_connection_that_arrives_as_the_listener_closes_is_left_to_the_next_one() -> None:
