@@ -3,6 +3,9 @@
 A name is resolved again for every connection attempt, so that a change in DNS takes effect. An address is remembered
 only after a verified TLS handshake, because routers and captive portals give wrong answers during an outage. The
 remembered addresses are tried after those of the answer, and are kept on disk for a restart during a DNS outage.
+
+A handshake proves only that an address leads to some server of the system, and an outdated answer may lead to another
+one. While DNS does not respond, the known addresses therefore take turns, and none of them is forgotten.
 """
 
 import asyncio
@@ -39,6 +42,10 @@ class Resolver:
         self._directory = directory
         self._answers: dict[str, tuple[str, ...]] = {}
         """The latest answer for each name, which may be wrong."""
+        self._current: set[str] = set()
+        """The names whose latest lookup has finished with an answer."""
+        self._last_connected: dict[tuple[str, int], str] = {}
+        """For each name and port, the address that accepted the previous connection."""
         self._verified: dict[str, tuple[str, ...]] = {}
         self._suspects: dict[str, tuple[str, ...]] = {}
         """For each host, the routes that have accepted a connection and then failed the handshake, oldest first."""
@@ -63,7 +70,7 @@ class Resolver:
         if endpoints.is_address(host):
             address, connected = host, await tcp.connect(host, port, local_address)
         else:
-            addresses = await self.addresses(host)
+            addresses = await self.addresses(host, after=self._last_connected.get((host, port), ""))
             likely = set(self._answers.get(host, addresses)).difference(self._suspects.get(host, ()))
             index, connected = await tcp.race_connections(
                 [
@@ -75,6 +82,9 @@ class Resolver:
                 ]
             )
             address = addresses[index]
+            if (host, port) not in self._last_connected and len(self._last_connected) >= NAMES:
+                del self._last_connected[next(iter(self._last_connected))]
+            self._last_connected[host, port] = address
         self._routes[connected] = (host, address)
         return connected
 
@@ -108,24 +118,28 @@ class Resolver:
         if route not in {host, _PROXY}:
             self._remember_verified_address(host, route)
 
-    async def addresses(self, name: str) -> tuple[str, ...]:
-        """Return the addresses of a name in the order in which to try them. Raises `OSError` if the lookup fails and
-        no address is known.
+    async def addresses(self, name: str, *, after: str = "") -> tuple[str, ...]:
+        """Return the addresses of a name in the order in which to try them. Without a current answer, the order
+        continues behind the address `after`. Raises `OSError` if the lookup fails and no address is known.
 
         A slow lookup continues in the background, and its answer serves the next attempt.
         """
         lookup = self._lookups.get(name)
         if lookup is None or lookup.done():  # a DNS server that is down then blocks only one thread per name
             self._lookups = {other: one for other, one in self._lookups.items() if not one.done()}
+            self._current.discard(name)
             lookup = self._lookups[name] = asyncio.ensure_future(self._look_up(name))
         earlier, verified = self._answers.get(name, ()), self._last_good(name)
         await asyncio.wait((lookup,), timeout=LOOKUP_S if earlier or verified else None)
         answer = lookup.result() if lookup.done() else earlier
         if isinstance(answer, OSError) and not earlier and not verified:
             raise answer
-        known = (*verified, *earlier) if isinstance(answer, OSError) else (*answer, *verified)
+        known = list(dict.fromkeys((*verified, *earlier) if isinstance(answer, OSError) else (*answer, *verified)))
+        if name not in self._current and after in known:
+            first = known.index(after) + 1
+            known = known[first:] + known[:first]
         suspects = self._suspects.get(name, ())
-        return tuple(sorted(dict.fromkeys(known), key=lambda one: suspects.index(one) if one in suspects else -1))
+        return tuple(sorted(known, key=lambda one: suspects.index(one) if one in suspects else -1))
 
     async def _look_up(self, name: str) -> tuple[str, ...] | OSError:
         try:
@@ -140,11 +154,14 @@ class Resolver:
         addresses = tuple(dict.fromkeys(filter(None, itertools.chain(*itertools.zip_longest(*families)))))
         if name in self._answers or len(self._answers) < NAMES:
             self._answers[name] = addresses
+            self._current.add(name)
+            if (verified := self._last_good(name)) and verified[0] in addresses:  # the handshake may have come first
+                self._remember_verified_address(name, verified[0])
         return addresses
 
     def _remember_verified_address(self, name: str, address: str) -> None:
-        """Add a verified address. If DNS has given that address, drop the addresses that DNS no longer gives."""
-        old, answer = self._last_good(name), self._answers.get(name, ())
+        """Add a verified address. If the current answer has that address, drop the addresses that it lacks."""
+        old, answer = self._last_good(name), self._answers[name] if name in self._current else ()
         new = (address, *(one for one in old if one != address and (one in answer or address not in answer)))
         if name in self._verified or len(self._verified) < NAMES:
             self._verified[name] = new

@@ -114,6 +114,8 @@ def test_three_members_survive_swapped_addresses_stale_answers_and_an_outage_of_
             survivor = members[members.index(one) - 1]
             survivor.environment["TIERCAST_SERVER"] = f"https://{survivor.address}:8443"
             put(survivor, one.name)
+            for other in set(members) - {one}:  # as after a stale answer that has led to the wrong member
+                (one.volume / "hosts" / name_of(other.name)).write_text(f"{one.address}\n{other.address}")
             one.start()
             wait_until_ready(survivor, 3)
 

@@ -33,7 +33,8 @@ class Dns:
 async def dns(monkeypatch):
     fake = Dns()
     monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", fake.getaddrinfo)
-    return fake
+    yield fake
+    fake.responding.set()
 
 
 HQ, PORTAL = "127.0.0.2", "127.0.0.3"
@@ -49,12 +50,12 @@ def port():
         yield head_office.getsockname()[1]
 
 
-async def attempt(one, port):
-    """Connect, and return the peer's address. Only the head office passes the handshake."""
+async def attempt(one, port, trusted=(HQ,)):
+    """Connect, and return the peer's address. By default, only the head office passes the handshake."""
     with await one.connect(NAME, port) as connected, contextlib.suppress(OSError):
         peer = connected.getpeername()[0]
         with one.handshake(connected):
-            if peer != HQ:
+            if peer not in trusted:
                 raise OSError("wrong certificate")
     return peer
 
@@ -73,6 +74,52 @@ async def test_a_verified_move_replaces_the_old_address(dns, tmp_path, port):
     (tmp_path / NAME).write_text("127.0.0.9")
     dns.address = HQ
     assert await attempt(resolver.Resolver(tmp_path), port) == HQ
+    assert (tmp_path / NAME).read_text() == HQ
+
+
+@pytest.fixture
+def two_servers(port):
+    """Both addresses lead to servers of the system. Returns a function that connects, as `attempt` does."""
+    return lambda one: attempt(one, port, trusted=(HQ, PORTAL))
+
+
+@pytest.mark.parametrize("outage", ["error", "silence"])
+async def test_without_dns_the_known_addresses_take_turns(dns, tmp_path, monkeypatch, two_servers, outage):
+    monkeypatch.setattr(resolver, "LOOKUP_S", 0.01)
+    (tmp_path / NAME).write_text(f"{PORTAL}\n{HQ}")
+    one, dns.address = resolver.Resolver(tmp_path), None
+    if outage == "silence":
+        dns.responding.clear()
+    assert [await two_servers(one) for _ in range(4)] == [PORTAL, HQ, PORTAL, HQ]
+
+
+async def test_with_dns_the_answer_always_comes_first(dns, tmp_path, two_servers):
+    one, dns.address = resolver.Resolver(tmp_path), HQ
+    for _ in range(3):
+        (tmp_path / NAME).write_text(f"{PORTAL}\n{HQ}")
+        assert await two_servers(one) == HQ
+
+
+async def test_an_answer_from_before_an_outage_does_not_erase_a_newer_address(dns, tmp_path, monkeypatch, two_servers):
+    agent, worker, dns.address = resolver.Resolver(tmp_path), resolver.Resolver(tmp_path), PORTAL
+    assert await two_servers(agent) == PORTAL
+    dns.address = HQ
+    assert await two_servers(worker) == HQ
+    monkeypatch.setattr(resolver, "LOOKUP_S", 0.01)
+    dns.responding.clear()
+    assert {await two_servers(agent) for _ in range(2)} == {HQ, PORTAL}
+    assert HQ in (tmp_path / NAME).read_text().split()
+
+
+async def test_a_slow_answer_drops_the_old_address_after_the_handshake(dns, tmp_path, monkeypatch, port):
+    (tmp_path / NAME).write_text("127.0.0.9")
+    one, dns.address = resolver.Resolver(tmp_path), HQ
+    await one.addresses(NAME)
+    monkeypatch.setattr(resolver, "LOOKUP_S", 0.01)
+    dns.responding.clear()
+    assert await attempt(one, port) == HQ
+    dns.responding.set()
+    await asyncio.sleep(0)
     assert (tmp_path / NAME).read_text() == HQ
 
 
